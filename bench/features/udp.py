@@ -38,7 +38,7 @@ from ..report.udp import (
 ECHO, SINK = "7000", "7001"
 
 
-class Ends:
+class SocketRecords:
     """The echo and sink servers of one variant. `server` and `client` are command prefixes; clients send to `host`."""
 
     def __init__(self, lab: Lab, own: ExitStack, server: Sequence[str], client: Sequence[str], host: str) -> None:
@@ -48,7 +48,7 @@ class Ends:
         self.switch: Switch | None = None
         self._server, self._own = server, own
 
-    def begin(self, listen: str = "0.0.0.0", names: tuple[str, str] | None = None) -> Ends:
+    def begin(self, listen: str = "0.0.0.0", names: tuple[str, str] | None = None) -> SocketRecords:
         """Start the echo server and the sink."""
         for kind, port in (("echo", ECHO), ("sink", SINK)):
             out = self._log if kind == "sink" else None
@@ -105,26 +105,26 @@ def _is_bound(pid: int, port: int) -> bool:
     return any(int(row.split()[1].rpartition(":")[2], 16) == port for row in rows)
 
 
-def _native(lab: Lab, cpu: int | None, own: ExitStack) -> Ends:
-    ends = Ends(lab, own, (), (), "127.0.0.1")
+def _native(lab: Lab, cpu: int | None, own: ExitStack) -> SocketRecords:
+    ends = SocketRecords(lab, own, (), (), "127.0.0.1")
     ends.cpu = cpu
     return ends.begin("127.0.0.1")
 
 
-def _bridge(lab: Lab, cpu: int | None, own: ExitStack) -> Ends:
+def _bridge(lab: Lab, cpu: int | None, own: ExitStack) -> SocketRecords:
     bridge = Bridge(lab.procs)
-    ends = Ends(lab, own, bridge.server, bridge.client, SERVER_ADDRESS)
+    ends = SocketRecords(lab, own, bridge.server, bridge.client, SERVER_ADDRESS)
     ends.cpu = cpu
     return ends.begin()
 
 
-def _appswitch(lab: Lab, cpu: int | None, own: ExitStack, without: str = "") -> Ends:
-    ends = Ends(lab, own, (), (), "")
+def _appswitch(lab: Lab, cpu: int | None, own: ExitStack, without: str = "") -> SocketRecords:
+    ends = SocketRecords(lab, own, (), (), "")
     ends.cpu, ends.switch = cpu, own.enter_context(lab.switch(cpu, without))
     return ends.begin()
 
 
-def _relayed(lab: Lab, cpu: int | None, own: ExitStack) -> Ends:
+def _relayed(lab: Lab, cpu: int | None, own: ExitStack) -> SocketRecords:
     return _appswitch(lab, cpu, own, "udp-offload")
 
 
@@ -133,7 +133,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
     seconds = lab.settings.transfer_s
     for placement, cpu in ((PINNED, 0), (UNPINNED, None)):
         with ExitStack() as stack:
-            variants: dict[str, Ends] = {}
+            variants: dict[str, SocketRecords] = {}
             for name, make in (
                 (NATIVE, _native),
                 (BRIDGE, _bridge),
@@ -144,15 +144,15 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
                     variants[name] = partial(make, lab, cpu)(stack)
                 except Unavailable as error:
                     lab.skip(EXCHANGE, [cell(size, placement) for size in SIZES], name, str(error))
-            _alternate(lab, EXCHANGE, placement, variants, Ends.ask)
-            _alternate(lab, ONE_WAY, placement, variants, partial(Ends.flood, seconds=seconds))
+            _alternate(lab, EXCHANGE, placement, variants, SocketRecords.ask)
+            _alternate(lab, ONE_WAY, placement, variants, partial(SocketRecords.flood, seconds=seconds))
             if RELAYED in variants:
                 times = [_relay_time(lab, variants[RELAYED]) for _ in range(3)]
                 lab.results.put(CPU_TIME, placement, RELAYED, times)
 
 
 def _alternate(
-    lab: Lab, case: str, placement: str, variants: dict[str, Ends], do: Callable[[Ends, int], float]
+    lab: Lab, case: str, placement: str, variants: dict[str, SocketRecords], do: Callable[[SocketRecords, int], float]
 ) -> None:
     for number in range(1, lab.settings.rounds + 1):
         lab.say(f"{case}, {placement}: round {number} of {lab.settings.rounds}")
@@ -161,7 +161,7 @@ def _alternate(
                 lab.results.add(case, cell(size, placement), name, do(ends, size))
 
 
-def _relay_time(lab: Lab, ends: Ends) -> float:
+def _relay_time(lab: Lab, ends: SocketRecords) -> float:
     """Return the relay's CPU time in µs per forwarded datagram, in round trips of 100 bytes."""
     assert ends.switch is not None
     [relay] = [pid for pid, role in ends.switch.pids().items() if role == RELAY]

@@ -63,10 +63,10 @@
     CLASS(Environment) X(begin) \
     CLASS(Transaction) X(abort) X(id) \
     CLASS(Service) X(cookie) X(dual) X(epoch) X(host) X(instance) X(listener) X(program) X(real) X(transport) X(uid) \
-    CLASS(Ends) X(_by_cookie) X(_free) X(_index) X(_map) X(_sets) X(add) X(by_names) X(forget) \
+    CLASS(SocketRecords) X(_by_cookie) X(_free) X(_index) X(_map) X(_sets) X(add) X(by_names) X(forget) \
     CLASS(EndIndex) X(first_location) X(words) \
     CLASS(OptionSets) X(number_of) X(numbers) \
-    CREATED(End) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
+    CREATED(SocketRecord) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
         X(slot) X(to) X(binding) X(leads_outside) X(substitute_port) \
     CLASS(Listeners) X(_by_cookie) X(_guests) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) X(is_shared) \
@@ -76,8 +76,8 @@
     CLASS(AcceptedSockets) X(add) \
     CLASS(PendingCalls) X(_free) X(_slots) X(by_thread) \
     CREATED(WaitingCall) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) X(cancelled) X(done) X(program) \
-    CLASS(Note) AT(Note, kind, 0) AT(Note, client, 1) AT(Note, client_port, 2) AT(Note, server, 3) \
-        AT(Note, server_port, 4) \
+    CLASS(ConnectionAddresses) AT(ConnectionAddresses, kind, 0) AT(ConnectionAddresses, client, 1) AT(ConnectionAddresses, client_port, 2) AT(ConnectionAddresses, server, 3) \
+        AT(ConnectionAddresses, server_port, 4) \
     CLASS(Buffers) X(option) X(pass_rights) \
     CLASS(Peers) X(_pids) \
     CLASS(Receiver) X(_postpone) X(apply_reset) X(is_connection) X(receive) \
@@ -116,7 +116,7 @@
         X(prepare_egress) X(record_egress) X(wait_for_egress) X(harmless_copy) \
         X(MAX_CACHED_PROCESSES) X(MAX_FDINFO_FILES) X(MAX_TRACKED_SOCKETS) X(MANY_DESCRIPTORS) X(is_hidden_socket) \
         X(COUNTERS) X(SPECIAL_OPTIONS) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
-        X(SEND_BUFFER) X(MIN_TIMEOUT) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
+        X(SEND_BUFFER) X(MIN_TIMEOUT) X(TCP_ONLY) X(Call) X(SocketRecord) X(ConnectionAddresses) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(avoid_crowding) X(wrap_socket) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(read_touched) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \

@@ -2,10 +2,10 @@
 #include "calls.h"
 
 /* Return the socket at the head of the listener's queue, or -1 if there is no valid one. */
-static int dequeue(int sock, struct note *note)
+static int dequeue(int sock, struct connection_addresses *addresses)
 {
     int carrier = accept4(sock, NULL, NULL, SOCK_CLOEXEC);
-    return carrier < 0 ? -1 : carrier_receive(own(carrier), note);
+    return carrier < 0 ? -1 : carrier_receive(own(carrier), addresses);
 }
 
 /* Wake the connects that wait for space in this listener's queue. */
@@ -25,12 +25,12 @@ static bool can_dequeue(Object listener, int sock)
 /* Answer accept() from the queue. Return false if there was no valid connection at its head. */
 static bool accept_from_queue(const struct call *call, Object listener, int sock)
 {
-    struct note note;
-    int end = dequeue(sock, &note);
+    struct connection_addresses addresses;
+    int end = dequeue(sock, &addresses);
     if (end < 0)
         return false;
-    if (!answer_accept(call, NULL, listener, end, &note))
-        PYTHON(put_back, core.worker, listener, integer(disown(end)), note_object(&note));
+    if (!answer_accept(call, NULL, listener, end, &addresses))
+        PYTHON(put_back, core.worker, listener, integer(disown(end)), addresses_object(&addresses));
     wake_backlog_waiters(listener);
     return true;
 }
@@ -44,11 +44,11 @@ bool wake_waiter(Object listener)
         return true;
     int sock = (int)GET_INT(listener, number), events = poll_readable(sock, 0);
     if (events) {
-        struct note note;
-        int end = events == POLLIN && can_dequeue(listener, sock) ? dequeue(sock, &note) : -1;
+        struct connection_addresses addresses;
+        int end = events == POLLIN && can_dequeue(listener, sock) ? dequeue(sock, &addresses) : -1;
         if (end < 0)
             return false;
-        give_to_waiter(listener, waiter, end, &note);
+        give_to_waiter(listener, waiter, end, &addresses);
         wake_backlog_waiters(listener);
     }
     if (IS(listener, waiting))

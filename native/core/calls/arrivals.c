@@ -31,10 +31,11 @@ void accept_arrival(Object arrivals, Object listener)
         return;
     }
     uint8_t data[MAX_HEADER_SIZE];
-    struct note note;
+    struct connection_addresses addresses;
     Object header = NULL;
     ssize_t available = recv(own(sock), data, sizeof data, MSG_PEEK | MSG_DONTWAIT);
-    size_t size = available > 0 ? header_check(data, (size_t)available, listener, ipv4_of(&from), &note, &header) : 0;
+    size_t size =
+        available > 0 ? header_check(data, (size_t)available, listener, ipv4_of(&from), &addresses, &header) : 0;
     if (!size) {
         METHOD(arrivals, admit, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))),
                address_object(&from));
@@ -49,10 +50,10 @@ void accept_arrival(Object arrivals, Object listener)
     count(ARRIVED_BY_CORE);
     int carrier;
     if (waiter) {
-        give_to_waiter(listener, waiter, sock, &note);
-    } else if ((carrier = carrier_open(row)) < 0 || !carrier_send(carrier, sock, &note)) {
-        METHOD(arrivals, deliver, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))), note_object(&note),
-               header);
+        give_to_waiter(listener, waiter, sock, &addresses);
+    } else if ((carrier = carrier_open(row)) < 0 || !carrier_send(carrier, sock, &addresses)) {
+        METHOD(arrivals, deliver, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))),
+               addresses_object(&addresses), header);
         return;
     }
     count(ARRIVED);

@@ -28,7 +28,7 @@ static bool is_new_socket(const struct attempt *attempt)
     checked(getsockname(sock, &own.any, &(socklen_t){sizeof own}));
     if (own.any.sa_family != attempt->family || own.v4.sin_port)
         return false;
-    if (attempt->family == AF_INET6 && is_v4(attempt->note.server) && int_option(sock, IPPROTO_IPV6, IPV6_V6ONLY))
+    if (attempt->family == AF_INET6 && is_v4(attempt->addresses.server) && int_option(sock, IPPROTO_IPV6, IPV6_V6ONLY))
         return false;
     return !contains(GET(attempt->call->program, refused), attempt->cookie) &&
            !contains(FINAL(GET(GET(core.worker, table_waiters), held)), attempt->cookie);
@@ -46,7 +46,7 @@ static bool is_current(Object cached)
  */
 static Object decide(struct attempt *attempt)
 {
-    struct name to = attempt->note.server;
+    struct name to = attempt->addresses.server;
     Object program = attempt->call->program, destination = item(name_object(to), 0), port = integer(ntohs(to.port));
     if (IS(GET(program, options), wait_for))
         destination = PYTHON(wait_target, core.worker, program, destination, port);
@@ -71,7 +71,7 @@ static Object decide_endpoint(struct attempt *attempt, Object translate)
     Object program = attempt->call->program;
     if (!IS(GET(translate, service), endpoints) || IS(GET(program, options), wait_for))
         return Py_None;
-    attempt->note.server = attempt_choose_endpoint(attempt, translate);
+    attempt->addresses.server = attempt_choose_endpoint(attempt, translate);
     Object decision = decide(attempt);
     bool is_skipped = is_a(decision, SUPPORT(ByEngine)) && IS(decision, no_listener); /* see cluster_ip.choices() */
     return is_skipped ? Py_None : decision;
@@ -111,13 +111,13 @@ bool handle_connect(struct call *call)
         .call = call,
         .number = INT_ARGUMENT(call, 0),
         .family = address.any.sa_family,
-        .note.server = name_decode(&address),
+        .addresses.server = name_decode(&address),
         .translation = Py_None,
         .dialed = -1,
         .epoll = -1,
         .started_at = since_boot(),
     };
-    if (is_link_local(attempt.note.server) ||
+    if (is_link_local(attempt.addresses.server) ||
         contains(GET(GET(call->program, interruptions), connects), caller_thread(call)))
         return false;
     attempt.sock = caller_copy_socket(call, &attempt.cookie);
@@ -143,7 +143,7 @@ bool handle_connect(struct call *call)
     if (!attempt.cluster_ip.port && IS(attempt.reach, is_redirected)) {
         if (IS(GET(call->program, options), wait_for)) /* the instance may still be starting */
             return false;
-        attempt.cluster_ip = attempt.note.server;
+        attempt.cluster_ip = attempt.addresses.server;
     }
     attempt_order(&attempt);
     attempt.row = item(attempt.rows, 0);

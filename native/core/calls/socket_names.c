@@ -1,7 +1,7 @@
 /* Handles getsockname(2) and getpeername(2) on connections and listeners, as trap/calls/names.py does. */
 #include "calls.h"
 
-enum { BOUND = 4 }; /* a bit of End.binding */
+enum { BOUND = 4 }; /* a bit of SocketRecord.binding */
 
 /* Duplicate the descriptor in the call's first argument. If it is not open, answer with EBADF and return -1.
  * Programs such as uWSGI search for their sockets by trying every number up to the limit of open files.

@@ -54,16 +54,16 @@ void attempt_set_addresses(struct attempt *attempt, enum kind kind)
 {
     Object source = GET(attempt->reach, source), source_ports = GET(core.worker, source_ports);
     Object ports = lookup(GET(source_ports, _by_address), source);
-    struct note *note = &attempt->note;
-    note->kind = (uint8_t)kind;
-    note->client = name_from(source, ports ? keep(PyIter_Next(ports)) : METHOD(source_ports, next, source));
-    copy_bytes(note->server.address, sizeof note->server.address, GET(attempt->reach, destination));
+    struct connection_addresses *addresses = &attempt->addresses;
+    addresses->kind = (uint8_t)kind;
+    addresses->client = name_from(source, ports ? keep(PyIter_Next(ports)) : METHOD(source_ports, next, source));
+    copy_bytes(addresses->server.address, sizeof addresses->server.address, GET(attempt->reach, destination));
 }
 
 /* Register the client's end. Its peer is the address that the program gave, even if that was translated. */
 Object attempt_add_end(const struct attempt *attempt, Object cookie, Object options)
 {
-    struct note shown = attempt->note;
+    struct connection_addresses shown = attempt->addresses;
     if (attempt->cluster_ip.port)
         shown.server = attempt->cluster_ip;
     return end_add(attempt->call->program, cookie, attempt->family, false, &shown, options);

@@ -20,7 +20,7 @@ struct name attempt_choose_endpoint(struct attempt *attempt, Object translate)
     for (int round = 0; round < 3; round++)
         mixed = (mixed ^ mixed >> 32) * 0x9e3779b97f4a7c15;
     long first = (long)((mixed >> 32) % (uint64_t)length(endpoints));
-    attempt->cluster_ip = attempt->note.server;
+    attempt->cluster_ip = attempt->addresses.server;
     attempt->translation = TUPLE(translate, integer(first));
     return name_from(item(item(endpoints, first), 0), item(item(endpoints, first), 1));
 }

@@ -65,18 +65,19 @@ static struct name assign_peer(Object record, struct name client)
 /* Answer accept() with the socket `end`. `waiter` is set if the call was parked. Return false if the connection still
  * has to be accepted.
  */
-bool answer_accept(const struct call *call, Object waiter, Object listener, int end, const struct note *note)
+bool answer_accept(const struct call *call, Object waiter, Object listener, int end,
+                   const struct connection_addresses *addresses)
 {
     int flags = accept_flags(call), family = (int)GET_INT(listener, family);
     Object cookie = cookie_of(end);
-    uint32_t scope = name_scope(call->program, end, note->client);
-    Object record = end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
-    if (note->kind == TCP) {
+    uint32_t scope = name_scope(call->program, end, addresses->client);
+    Object record = end_add(call->program, cookie, family, true, addresses, inherit(listener, end, addresses->kind));
+    if (addresses->kind == TCP) {
         if (!no_exception(PySequence_Contains(GET(listener, inherited), SUPPORT(REUSES_ADDRESS))))
             end_allow_rebinding(record, end);
         track(call->program, end, cookie);
     }
-    struct name client = assign_peer(record, note->client);
+    struct name client = assign_peer(record, addresses->client);
     if (waiter)
         waiter_leave(listener, waiter);
     int error = ARGUMENT(call, 1) ? caller_write_name(call, family, client, scope) : 0;
@@ -105,11 +106,11 @@ bool answer_accept(const struct call *call, Object waiter, Object listener, int 
 /* Answer the call that waiter_first() returned. If it was cancelled since, the socket goes to the next call or into the
  * queue.
  */
-void give_to_waiter(Object listener, Object waiter, int end, const struct note *note)
+void give_to_waiter(Object listener, Object waiter, int end, const struct connection_addresses *addresses)
 {
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
     bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
     if (!ours || IS(call.program, strays) || IS(waiter, done) || GET(waiter, _timer) != Py_None ||
-        !answer_accept(&call, waiter, listener, end, note))
-        PYTHON(deliver_established, core.worker, listener, integer(end), note_object(note));
+        !answer_accept(&call, waiter, listener, end, addresses))
+        PYTHON(deliver_established, core.worker, listener, integer(end), addresses_object(addresses));
 }

@@ -26,14 +26,15 @@ void flows_attach(void)
 
 static Object transport_of(const struct attempt *attempt)
 {
-    uint8_t kind = attempt->note.kind;
+    uint8_t kind = attempt->addresses.kind;
     return kind == UNIX ? NAME_unix : kind == TCP ? NAME_tcp : kind == KERNEL ? NAME_kernel : NAME_remote;
 }
 
 static const struct entry *entry_of(const struct attempt *attempt)
 {
     Object reach = attempt->reach, row = attempt->row;
-    uint64_t kind = attempt->note.kind, hash = ((uintptr_t)reach * 31 + (uintptr_t)row + kind) * 0x9e3779b97f4a7c15;
+    uint64_t kind = attempt->addresses.kind,
+             hash = ((uintptr_t)reach * 31 + (uintptr_t)row + kind) * 0x9e3779b97f4a7c15;
     struct entry *entry = &cache[hash >> (64 - CACHE_BITS)];
     if (entry->reach == reach && entry->row == row && entry->kind == kind && entry->generation == *recorder.generation)
         return entry;
@@ -51,7 +52,7 @@ static const struct entry *entry_of(const struct attempt *attempt)
 static void record_failure(const struct attempt *attempt, int error)
 {
     Object started_at = unsigned_integer(attempt->started_at);
-    if (attempt->note.kind == EGRESS)
+    if (attempt->addresses.kind == EGRESS)
         PYTHON(record_egress, core.worker, attempt->reach, started_at, integer(error));
     else
         METHOD(GET(core.worker, flows), ended, GET(attempt->call->program, number), attempt->reach,

@@ -86,8 +86,8 @@ static bool announce(const struct attempt *attempt, int ours, int arrivals, stru
     memcpy(caller->address, source.address + sizeof source.address - sizeof caller->address, sizeof caller->address);
     caller->port = ntohs(name_of(ours).port);
     struct arrival arrival = {
-        .client = endpoint_of(attempt->note.client),
-        .server = endpoint_of(attempt->note.server),
+        .client = endpoint_of(attempt->addresses.client),
+        .server = endpoint_of(attempt->addresses.server),
         .path = LOCAL_PATH,
     };
     return map_access(arrivals, BPF_MAP_UPDATE_ELEM, caller, &arrival);

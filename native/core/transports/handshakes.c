@@ -146,7 +146,7 @@ static void finish(void *argument)
         .reach = GET(handshake, reach),
         .row = length(rows) ? item(rows, 0) : Py_None,
         .started_at = as_unsigned(GET(handshake, timestamp)),
-        .note.kind = (uint8_t)GET_INT(end, kind),
+        .addresses.kind = (uint8_t)GET_INT(end, kind),
     };
     call_unpark(waiter);
     answer_connected(&attempt, ours);

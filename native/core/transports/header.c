@@ -25,13 +25,14 @@ size_t header_write(uint8_t header[MAX_HEADER_SIZE], const struct attempt *attem
     Object epoch = GET(attempt->row, epoch), last = lookup(counters, epoch);
     if (ring == Py_None || !last)
         return 0;
-    Object pattern = CACHED(pattern, ring, GET(attempt->reach, source), GET(attempt->reach, destination),
-                            integer(ntohs(attempt->note.server.port)), GET(GET(attempt->call->program, identity), tags),
-                            GET(attempt->row, instance), epoch, GET(sender, _id), GET(attempt->reach, client));
+    Object pattern =
+        CACHED(pattern, ring, GET(attempt->reach, source), GET(attempt->reach, destination),
+               integer(ntohs(attempt->addresses.server.port)), GET(GET(attempt->call->program, identity), tags),
+               GET(attempt->row, instance), epoch, GET(sender, _id), GET(attempt->reach, client));
     size_t size = copy_bytes(header, MAX_HEADER_SIZE - MAC_SIZE, pattern);
     uint64_t counter = as_unsigned(last) + 1;
     store(counters, epoch, unsigned_integer(counter));
-    fill_in(header, attempt->note.client.port, counter);
+    fill_in(header, attempt->addresses.client.port, counter);
     mac_compute(header + size, GET(ring, first), bytes_of(header, size));
     return size + MAC_SIZE;
 }
@@ -55,8 +56,8 @@ static bool is_current(Object admitted)
  * that Python has admitted to this listener. If so, mark it as seen and return its size; `*header` is then the first
  * header of that pattern. Otherwise return 0, and Python examines the header.
  */
-size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *note,
-                    Object *header)
+size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source,
+                    struct connection_addresses *addresses, Object *header)
 {
     uint64_t counter;
     if (size < FIXED)
@@ -79,7 +80,7 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t 
     memcpy(&counter, data + counter_at, sizeof counter);
     if (!is_true(METHOD(GET(listener, windows), add, GET(first, sender), unsigned_integer(be64toh(counter)))))
         return 0;
-    *note = (struct note){
+    *addresses = (struct connection_addresses){
         .kind = party != Py_None && is_true(item(party, Party_outside)) ? INGRESS : REMOTE,
         .client = name_from(GET(first, client), integer(data[port_at(data)] << 8 | data[port_at(data) + 1])),
         .server = name_from(GET(first, server), GET(first, server_port)),

@@ -17,16 +17,16 @@ static bool has_set_any(const struct attempt *attempt, Object options)
     return !is_true(C_METHOD(options, isdisjoint, attempt->touched));
 }
 
-static void deliver(const struct attempt *attempt, int theirs, const struct note *note)
+static void deliver(const struct attempt *attempt, int theirs, const struct connection_addresses *addresses)
 {
     if (attempt->dialed >= 0) {
         reset_at_close(theirs, false);
         METHOD(GET(core.worker, gate_dialer), splice, integer(theirs), integer(attempt->dialed));
     } else if (attempt->waiter) {
-        give_to_waiter(attempt->listener, attempt->waiter, theirs, note);
-    } else if (!carrier_send(attempt->carrier, theirs, note)) { /* the listener has just closed */
-        PYTHON(put_in_queue, core.worker, attempt->call->program, attempt->row, integer(theirs), note_object(note),
-               boolean(note->word));
+        give_to_waiter(attempt->listener, attempt->waiter, theirs, addresses);
+    } else if (!carrier_send(attempt->carrier, theirs, addresses)) { /* the listener has just closed */
+        PYTHON(put_in_queue, core.worker, attempt->call->program, attempt->row, integer(theirs),
+               addresses_object(addresses), boolean(addresses->word));
     }
 }
 
@@ -66,7 +66,7 @@ static int accept_peer(int listener, struct name client)
 /* Return the key and the address of the acceptor that the program's connections lead to. */
 static Object choose_acceptor(const struct attempt *attempt)
 {
-    Object v4 = boolean(is_v4(attempt->note.server)), index = GET(attempt->call->program, acceptor_index);
+    Object v4 = boolean(is_v4(attempt->addresses.server)), index = GET(attempt->call->program, acceptor_index);
     return CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual), index);
 }
 
@@ -131,7 +131,7 @@ static int to_own_port(struct attempt *attempt, int *error)
     int native = (int)GET_INT(attempt->listener, native);
     drain(native);
     union address server;
-    *error = connect_briefly(attempt->sock, &server, name_encode(&server, attempt->family, attempt->note.server));
+    *error = connect_briefly(attempt->sock, &server, name_encode(&server, attempt->family, attempt->addresses.server));
     struct name client = name_of(attempt->sock);
     int theirs = !*error || *error == EINPROGRESS ? accept_peer(native, client) : -1;
     if (theirs < 0) {
@@ -139,8 +139,9 @@ static int to_own_port(struct attempt *attempt, int *error)
         return -1;
     }
     reset_at_close(theirs, true);
-    attempt->note.client = client;
-    no_exception(PySet_Add(GET(attempt->call->program, connection_ports), integer(ntohs(attempt->note.server.port))));
+    attempt->addresses.client = client;
+    no_exception(
+        PySet_Add(GET(attempt->call->program, connection_ports), integer(ntohs(attempt->addresses.server.port))));
     struct stat owner;
     checked(fstat(native, &owner));
     if (owner.st_uid != core.uid && fchown(theirs, owner.st_uid, owner.st_gid))
@@ -153,7 +154,7 @@ static int to_own_port(struct attempt *attempt, int *error)
 static bool over_tcp(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
-    attempt->note.kind = TCP;
+    attempt->addresses.kind = TCP;
     int error, theirs = is_to_itself(attempt) ? to_own_port(attempt, &error) : -1;
     if (theirs < 0 && (theirs = to_acceptor(attempt, &error)) < 0) {
         if (error == EADDRNOTAVAIL)
@@ -162,7 +163,7 @@ static bool over_tcp(struct attempt *attempt)
         return true;
     }
     attempt_add_end(attempt, attempt->cookie, NULL);
-    deliver(attempt, theirs, &attempt->note);
+    deliver(attempt, theirs, &attempt->addresses);
     count(OVER_TCP);
     flow_record(attempt, 0);
     call_answer(call, error);
@@ -211,10 +212,10 @@ static bool over_unix(struct attempt *attempt)
         if (core.pass_rights)
             set_int_option(pair[side], SOL_SOCKET, SO_PASSRIGHTS, 0);
     }
-    struct note note = attempt->note;
+    struct connection_addresses addresses = attempt->addresses;
     if (!attempt->waiter) { /* handoff.reset_unless_accepted */
         checked(send(ours, "", 1, MSG_NOSIGNAL));
-        note.word = htobe64(1);
+        addresses.word = htobe64(1);
     }
     attempt_copy_options(attempt, ours);
     Object cookie = cookie_of(ours), options = NULL;
@@ -227,7 +228,7 @@ static bool over_unix(struct attempt *attempt)
         METHOD(core.ends, forget, cookie);
         return false;
     }
-    deliver(attempt, theirs, &note);
+    deliver(attempt, theirs, &addresses);
     end_connected(end);
     count(OVER_UNIX);
     flow_record(attempt, 0);

@@ -59,7 +59,7 @@ static bool use_names(Object dependency)
 /* Return the plan for the attempt's destination, or None. decide() must just have validated the decision's entry. */
 static Object find_plan(const struct attempt *attempt)
 {
-    Object program = attempt->call->program, to = name_object(attempt->note.server);
+    Object program = attempt->call->program, to = name_object(attempt->addresses.server);
     Object decisions = FINAL(GET(core.worker, decisions)), key = TUPLE(GET(program, number), item(to, 0), item(to, 1));
     Object plan = lookup(FINAL(GET(decisions, _plans)), key);
     bool is_valid = plan && GET(plan, entry) == lookup(FINAL(GET(decisions, _known)), key);
@@ -128,9 +128,9 @@ static void copy_touched_options(const struct attempt *attempt, int ours)
 static void set_client(struct attempt *attempt, int ours)
 {
     Object source = GET(attempt->reach, source);
-    attempt->note.client = name_of(ours);
+    attempt->addresses.client = name_of(ours);
     if (source != Py_None)
-        copy_bytes(attempt->note.client.address, sizeof attempt->note.client.address, source);
+        copy_bytes(attempt->addresses.client.address, sizeof attempt->addresses.client.address, source);
 }
 
 bool connect_outside(struct attempt *attempt)
@@ -142,7 +142,7 @@ bool connect_outside(struct attempt *attempt)
         return false;
     attempt->row = Py_None;
     attempt->rows = FINAL(tuple_of(NULL, 0));
-    attempt->note.kind = EGRESS;
+    attempt->addresses.kind = EGRESS;
     attempt_describe(attempt);
     int ours = epoll_find(attempt, true) == MOVABLE ? open_socket(attempt) : -1;
     if (ours < 0)
@@ -152,7 +152,7 @@ bool connect_outside(struct attempt *attempt)
         copy_touched_options(attempt, ours);
 
     union address to;
-    int error = connect(ours, &to.any, name_encode(&to, attempt->family, attempt->note.server)) ? errno : 0;
+    int error = connect(ours, &to.any, name_encode(&to, attempt->family, attempt->addresses.server)) ? errno : 0;
     if (attempt->nonblocking || error != EINPROGRESS)
         flow_record(attempt, error);
     if (error && error != EINPROGRESS) {

@@ -177,7 +177,7 @@ static bool prepare(struct hand_over *step, const struct call *call, int sock)
         .family = (int)GET_INT(old, family),
         .cookie = cookie,
         .touched = lookup(GET(call->program, touched), cookie),
-        .note = {.kind = REMOTE, .client = name_in(GET(old, local)), .server = name_in(GET(old, peer))},
+        .addresses = {.kind = REMOTE, .client = name_in(GET(old, local)), .server = name_in(GET(old, peer))},
         .epoll = -1,
         .is_placeholder = true,
     };
@@ -305,7 +305,7 @@ static bool make_ready(Object record, Object cookie)
         .reach = GET(record, reach),
         .row = row,
         .started_at = as_unsigned(GET(record, timestamp)),
-        .note.kind = REMOTE,
+        .addresses.kind = REMOTE,
     };
     flow_record(&attempt, 0);
     if (GET(record, waiter) != Py_None)

@@ -97,11 +97,11 @@ bool connect_remote(struct attempt *attempt)
     if ((way == BY_PLACEHOLDER || way == HELD) && placeholder_begin(attempt, ours, options, way == HELD))
         return true;
     if (way != DIRECTLY) {
-        Object object = call_object(call), note = note_object(&attempt->note);
+        Object object = call_object(call), addresses = addresses_object(&attempt->addresses);
         Object unsent = bytes_of(header + sent, size - (size_t)sent);
         Object given = name_object(attempt->cluster_ip);
         PYTHON(continue_remote, core.worker, call->program, object, integer(disown(attempt->sock)), attempt->reach,
-               attempt->rows, note, integer(disown(ours)), unsent, attempt->translation, given);
+               attempt->rows, addresses, integer(disown(ours)), unsent, attempt->translation, given);
         return true;
     }
     Object end = attempt_exchange(attempt, ours);

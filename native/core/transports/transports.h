@@ -13,7 +13,7 @@ struct attempt {
     bool is_order_cached; /* the rotation supplied the rows */
     long table_version;   /* at which `reach` was decided */
     uint64_t started_at;
-    struct note note;
+    struct connection_addresses addresses;
     /* The address that the program gave, if that is a ClusterIP or is redirected. Otherwise its port is 0. */
     struct name cluster_ip;
     /* A cluster_ip.Translation for a ClusterIP, or None. */
@@ -122,12 +122,13 @@ int gate_connect(const struct attempt *, const struct gate_link *);
 /* header.c */
 enum { MAX_HEADER_SIZE = 2048 };
 size_t header_write(uint8_t header[MAX_HEADER_SIZE], const struct attempt *);
-size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *, Object *header);
+size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct connection_addresses *,
+                    Object *header);
 
 /* delivery.c */
 int accept_flags(const struct call *);
-bool answer_accept(const struct call *, Object waiter, Object listener, int end, const struct note *);
-void give_to_waiter(Object listener, Object waiter, int end, const struct note *);
+bool answer_accept(const struct call *, Object waiter, Object listener, int end, const struct connection_addresses *);
+void give_to_waiter(Object listener, Object waiter, int end, const struct connection_addresses *);
 
 /* local.c, remote.c and outside.c: the transports. */
 bool connect_local(struct attempt *);

@@ -1,5 +1,5 @@
-/* Registers new connection ends in Ends of table/connections/ends.py, and in its mapped file, which outlives the
- * worker. */
+/* Registers new connection ends in SocketRecords of table/connections/ends.py, and in its mapped file, which outlives
+ * the worker. */
 #include "worker.h"
 
 enum { SERVER = 1, CLOSED = 2, HIDDEN_REUSE = 64 };
@@ -54,14 +54,16 @@ static void index_add(uint64_t cookie, long slot)
 
 /* Register an end. A client's Unix end is in progress until end_connected(), and a new worker would treat it as closed.
  */
-Object end_add(Object program, Object cookie, int family, bool server, const struct note *note, Object options)
+Object end_add(Object program, Object cookie, int family, bool server, const struct connection_addresses *addresses,
+               Object options)
 {
-    bool connected = server || note->kind != UNIX;
-    struct name local = server ? note->server : note->client, peer = server ? note->client : note->server;
-    Object end = instance_of(SUPPORT(End)), number = GET(program, number), free = FINAL(GET(core.ends, _free));
+    bool connected = server || addresses->kind != UNIX;
+    struct name local = server ? addresses->server : addresses->client,
+                peer = server ? addresses->client : addresses->server;
+    Object end = instance_of(SUPPORT(SocketRecord)), number = GET(program, number), free = FINAL(GET(core.ends, _free));
     SET(end, cookie, cookie);
     SET(end, program, number);
-    SET(end, kind, integer(note->kind));
+    SET(end, kind, integer(addresses->kind));
     SET(end, family, integer(family));
     SET(end, server, boolean(server));
     SET(end, local, name_object(local));
@@ -81,7 +83,7 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
     struct record record = {
         .cookie = as_unsigned(cookie),
         .program = (uint32_t)as_int(number),
-        .kind = note->kind,
+        .kind = addresses->kind,
         .family = (uint8_t)family,
         .flags = server      ? SERVER
                  : connected ? 0
@@ -129,7 +131,7 @@ void end_connected(Object end)
         record_at(slot)->flags = 0;
 }
 
-/* Remove the end of a socket that has been closed, as Ends.forget() does. */
+/* Remove the end of a socket that has been closed, as SocketRecords.forget() does. */
 void end_forget(Object end)
 {
     Object cookie = GET(end, cookie), slot = GET(end, slot);

@@ -12,10 +12,11 @@ union one_descriptor {
     char buffer[CMSG_SPACE(sizeof(int))];
 };
 
-Object note_object(const struct note *note)
+Object addresses_object(const struct connection_addresses *addresses)
 {
-    Object client = name_object(note->client), server = name_object(note->server);
-    return PYTHON(Note, integer(note->kind), item(client, 0), item(client, 1), item(server, 0), item(server, 1));
+    Object client = name_object(addresses->client), server = name_object(addresses->server);
+    return PYTHON(ConnectionAddresses, integer(addresses->kind), item(client, 0), item(client, 1), item(server, 0),
+                  item(server, 1));
 }
 
 /* Connect a carrier to a row's listener. Return -1 if its queue is full or it is closed. */
@@ -32,14 +33,14 @@ int carrier_open(Object row)
 /* Send the server's socket over a carrier, and close it. Return false, and keep it, if the listener has closed.
  * A local TCP socket must be set to reset at close, which is what a client sees if the listener closes first.
  */
-bool carrier_send(int carrier, int end, const struct note *note)
+bool carrier_send(int carrier, int end, const struct connection_addresses *addresses)
 {
     union one_descriptor control = {.buffer = {0}};
     control.head.cmsg_len = CMSG_LEN(sizeof end);
     control.head.cmsg_level = SOL_SOCKET;
     control.head.cmsg_type = SCM_RIGHTS;
     memcpy(control.buffer + CMSG_LEN(0), &end, sizeof end);
-    struct iovec data = {(void *)note, sizeof *note};
+    struct iovec data = {(void *)addresses, sizeof *addresses};
     struct msghdr message = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
     bool sent = sendmsg(carrier, &message, MSG_NOSIGNAL) >= 0;
@@ -55,31 +56,33 @@ static bool is_from_switch(struct ucred peer)
            (peer.pid == core.pid || contains(GET(GET(core.worker, peers), _pids), integer(peer.pid)));
 }
 
-static int receive_in_python(int carrier, struct note *note)
+static int receive_in_python(int carrier, struct connection_addresses *addresses)
 {
     Object taken = METHOD(GET(core.worker, receiver), receive, integer(disown(carrier)));
     if (taken == Py_None)
         return -1;
-    Object received_note = item(taken, 1);
-    *note = (struct note){
-        .kind = (uint8_t)as_int(item(received_note, Note_kind)),
-        .client = name_from(item(received_note, Note_client), item(received_note, Note_client_port)),
-        .server = name_from(item(received_note, Note_server), item(received_note, Note_server_port)),
+    Object received = item(taken, 1);
+    *addresses = (struct connection_addresses){
+        .kind = (uint8_t)as_int(item(received, ConnectionAddresses_kind)),
+        .client =
+            name_from(item(received, ConnectionAddresses_client), item(received, ConnectionAddresses_client_port)),
+        .server =
+            name_from(item(received, ConnectionAddresses_server), item(received, ConnectionAddresses_server_port)),
     };
     return own(as_int(item(taken, 0)));
 }
 
 /* Return the socket that an accepted carrier brings, or -1 if there is none or the sender is not the switch. */
-int carrier_receive(int carrier, struct note *note)
+int carrier_receive(int carrier, struct connection_addresses *addresses)
 {
     union one_descriptor control;
-    struct iovec data = {note, sizeof *note};
+    struct iovec data = {addresses, sizeof *addresses};
     struct msghdr message = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
     struct ucred peer;
     checked(getsockopt(carrier, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}));
     if (!is_from_switch(peer))
-        return receive_in_python(carrier, note);
+        return receive_in_python(carrier, addresses);
     ssize_t size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
     if (size < 0 && errno == EAGAIN) { /* another worker has connected, but not yet sent */
         if (!poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)))) {
@@ -89,23 +92,24 @@ int carrier_receive(int carrier, struct note *note)
         size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
     }
     if (size < 0)
-        return receive_in_python(carrier, note);
+        return receive_in_python(carrier, addresses);
     int end = -1;
     if (message.msg_controllen >= CMSG_LEN(sizeof end) && control.head.cmsg_type == SCM_RIGHTS) {
         memcpy(&end, control.buffer + CMSG_LEN(0), sizeof end);
         own(end);
     }
-    if (size != sizeof *note)
+    if (size != sizeof *addresses)
         return -1;
     if (end < 0)
         return is_true(METHOD(GET(core.worker, receiver), is_connection, integer(carrier))) ? carrier : -1;
     if (peer.pid != core.pid) /* wait until the sender has closed its copy */
         poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)));
-    if (note->word)
+    if (addresses->word)
         checked(recv(end, &(char){0}, 1, MSG_DONTWAIT));
-    note->word = 0;
+    addresses->word = 0;
     unsigned char urgent;
-    if (note->kind == UNIX && recv(end, &urgent, 1, MSG_OOB | MSG_PEEK | MSG_DONTWAIT) == 1 && urgent == RESET_REQUEST)
+    if (addresses->kind == UNIX && recv(end, &urgent, 1, MSG_OOB | MSG_PEEK | MSG_DONTWAIT) == 1 &&
+        urgent == RESET_REQUEST)
         return own(as_int(METHOD(GET(core.worker, receiver), apply_reset, integer(disown(end)))));
     return end;
 }

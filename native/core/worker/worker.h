@@ -66,7 +66,7 @@ struct __attribute__((packed)) name {
 };
 
 /* The addresses that travel with a server's socket to its listener, in the format of peer/handoff.py. */
-struct __attribute__((packed)) note {
+struct __attribute__((packed)) connection_addresses {
     uint8_t kind;
     struct name client, server;
     uint64_t word;
@@ -99,14 +99,15 @@ struct name name_from(Object address, Object port);
 Object name_object(struct name);
 
 /* ends.c */
-Object end_add(Object program, Object cookie, int family, bool server, const struct note *, Object options);
+Object end_add(Object program, Object cookie, int family, bool server, const struct connection_addresses *,
+               Object options);
 void end_set_option(Object end, Object key, Object value);
 void end_allow_rebinding(Object end, int sock);
 void end_connected(Object end);
 void end_forget(Object end);
 
 /* handoff.c */
-Object note_object(const struct note *);
+Object addresses_object(const struct connection_addresses *);
 int carrier_open(Object row);
-bool carrier_send(int carrier, int end, const struct note *);
-int carrier_receive(int carrier, struct note *);
+bool carrier_send(int carrier, int end, const struct connection_addresses *);
+int carrier_receive(int carrier, struct connection_addresses *);

@@ -214,6 +214,8 @@ class _IngressDialer(Dialer):
             if row.uid != os.geteuid():
                 os.fchown(self._sock.fileno(), row.uid, -1)
             tcp.reset_on_close(self._sock)
-            note = handoff.Note(INGRESS, *self._client, server_address(row, self._client[0]), row.port)
-            handoff.send(channel, self._sock.fileno(), note)
+            addresses = handoff.ConnectionAddresses(
+                INGRESS, *self._client, server_address(row, self._client[0]), row.port
+            )
+            handoff.send(channel, self._sock.fileno(), addresses)
             self._sock.close()

@@ -17,7 +17,7 @@ from typing import Final
 
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.model.service import Service
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 
 #: Seconds between sweeps, and the longest time between two retries of the first waiter.
 RETRY_INTERVAL = 0.2
@@ -56,7 +56,7 @@ class BacklogWaiters:
         #: Whether that callback has waited again, at any listener.
         self._waits_again = False
         #: Each waiting connection's listener row and virtual addresses, by our descriptor of the server's socket.
-        self.held: Final[dict[int, tuple[Service, Note]]] = {}
+        self.held: Final[dict[int, tuple[Service, ConnectionAddresses]]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
@@ -68,9 +68,9 @@ class BacklogWaiters:
             return True
         return sum(len(each.callbacks) for each in self._waiting.values()) < self._limit
 
-    def hold(self, row: Service, server_fd: int, note: Note, callback: Callable[[], None]) -> None:
+    def hold(self, row: Service, server_fd: int, addresses: ConnectionAddresses, callback: Callable[[], None]) -> None:
         """Like `wait`, for an existing connection. Its server socket `server_fd` must stay open until the callback."""
-        self.held[server_fd] = row, note
+        self.held[server_fd] = row, addresses
 
         def release() -> None:
             del self.held[server_fd]

@@ -1,7 +1,7 @@
 """Hands the server's socket of a new connection (its "end") to the server program's listener.
 
 The client's worker creates both ends. A program's listener is really a Unix socket, and the worker makes a short-lived
-"carrier" connection to it, which passes the server's end and a note with the addresses. The connection thus waits in
+"carrier" connection to it, which passes the server's end and the addresses. The connection thus waits in
 the kernel's own accept queue, wakes the server as a TCP connection would, and survives a worker's death.
 """
 
@@ -32,7 +32,7 @@ log = logging.getLogger("appswitch.worker")
 
 #: The bytes that can be written before the peer reads. A TCP loopback connection buffers 4 MB too.
 SEND_BUFFER = 4 << 20
-_NOTE = struct.Struct("!B16sH16sHQ")  # the fields of `Note`
+_ADDRESSES = struct.Struct("!B16sH16sHQ")  # the fields of `ConnectionAddresses`
 _ANCILLARY = socket.CMSG_SPACE(4)
 _CREDENTIALS = struct.Struct("iII")
 ARRIVAL_MS = 20  # enough for another worker to get from connect() to sendmsg() or on to close(), unless it is delayed
@@ -44,7 +44,7 @@ _unread_count = bytearray(4)  # the C int that FIONREAD fills
 _polls: dict[int, select.poll] = {}
 
 
-class Note(NamedTuple):
+class ConnectionAddresses(NamedTuple):
     """A carrier's message: the end's kind, and both virtual addresses. See `reset_unless_accepted` for `marker`."""
 
     kind: int
@@ -121,34 +121,34 @@ def open_carrier(listener: str) -> _socket.socket:
     return carrier
 
 
-def reset_unless_accepted(client: _socket.socket, note: Note) -> Note:
-    """Send a marker byte, so that closing the listener before accept() resets the client. Return the note to send."""
+def reset_unless_accepted(client: _socket.socket, addresses: ConnectionAddresses) -> ConnectionAddresses:
+    """Send a marker byte, so that closing the listener before accept() resets the client. Return what to send."""
     client.send(b"\0")
-    return note._replace(marker=1)
+    return addresses._replace(marker=1)
 
 
-def send(carrier: _socket.socket, end: int, note: Note) -> None:
-    """Send the server's end and the note on the carrier. The caller must close the end first, and then the carrier.
+def send(carrier: _socket.socket, end: int, addresses: ConnectionAddresses) -> None:
+    """Send the server's end and its addresses. The caller must close the end first, and then the carrier.
 
     The receiver waits for that, so that the server's close() is the end's last one.
     """
-    if note.kind == TCP:
+    if addresses.kind == TCP:
         # Until it is accepted, closing the listener must reset the connection, as it does natively.
         view(end).setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
-    carrier.sendmsg([_NOTE.pack(*note)], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
+    carrier.sendmsg([_ADDRESSES.pack(*addresses)], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
 
 
 class Receiver:
     """Takes the server's ends out of the carriers that are accepted from listeners."""
 
     def __init__(self, peers: Peers, buffers: Buffers, counters: Counters, postpone: Callable[[int], None]) -> None:
-        """`postpone` is called with a carrier whose note has not arrived yet, and must retry `receive` when it has."""
+        """`postpone` is called with a carrier whose message has not arrived yet, and must retry `receive` later."""
         self._peers, self._buffers, self._counters, self._postpone = peers, buffers, counters, postpone
         #: The carriers that `postpone` is waiting on, each with the path of its listener.
         self.late_carriers: dict[int, str] = {}
 
-    def receive(self, fd: int) -> tuple[int, Note] | None:
-        """Return the end and the note from the carrier `fd`, or None if they are missing or not from the switch.
+    def receive(self, fd: int) -> tuple[int, ConnectionAddresses] | None:
+        """Return the end and its addresses from the carrier `fd`, or None if they are missing or not the switch's.
 
         Closes `fd`, unless it is postponed or is itself the end.
         """
@@ -159,25 +159,25 @@ class Receiver:
                 self._refuse("a process outside the switch connected to a listener's Unix socket; closed")
                 return None
             try:
-                received = _read_note(carrier)
+                received = _read_addresses(carrier)
             except BlockingIOError:
                 end = fd
                 self._postpone(fd)
                 return None
             if received is None:
                 return None
-            note, passed_fd = received
+            addresses, passed_fd = received
             if passed_fd >= 0:
                 end = passed_fd
                 _await_sender(carrier)
-                if note.marker:
+                if addresses.marker:
                     view(end).recv(1, _NO_WAIT)
-                    note = note._replace(marker=0)
-                if note.kind == UNIX and unix_reset.urgent_byte(view(end)) == unix_reset.BYTE:
+                    addresses = addresses._replace(marker=0)
+                if addresses.kind == UNIX and unix_reset.urgent_byte(view(end)) == unix_reset.BYTE:
                     end = self.apply_reset(end)
             elif self.is_connection(fd):
                 end = fd
-            return (end, note) if end >= 0 else None
+            return (end, addresses) if end >= 0 else None
         finally:
             if end != fd:
                 os.close(fd)
@@ -202,17 +202,19 @@ class Receiver:
         log.warning(message)
 
 
-def _read_note(carrier: _socket.socket) -> tuple[Note, int] | None:
-    """Return a carrier's note and passed descriptor (or -1), or None at EOF. Raises BlockingIOError if it is late."""
+def _read_addresses(carrier: _socket.socket) -> tuple[ConnectionAddresses, int] | None:
+    """Return a carrier's addresses and descriptor (or -1), or None at EOF. Raises BlockingIOError if they are late."""
     try:
-        data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _NO_WAIT)
+        data, ancillary, _, _ = carrier.recvmsg(_ADDRESSES.size, _ANCILLARY, _NO_WAIT)
     except BlockingIOError:
         # Another worker is between its connect and its send. That is usually brief; if it has died, we get EOF.
         wait_readable(carrier.fileno(), ARRIVAL_MS)
-        data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _NO_WAIT)
-    if len(data) != _NOTE.size:
+        data, ancillary, _, _ = carrier.recvmsg(_ADDRESSES.size, _ANCILLARY, _NO_WAIT)
+    if len(data) != _ADDRESSES.size:
         return None
-    return Note(*_NOTE.unpack(data)), int.from_bytes(ancillary[0][2][:4], "little") if ancillary else -1
+    return ConnectionAddresses(*_ADDRESSES.unpack(data)), int.from_bytes(
+        ancillary[0][2][:4], "little"
+    ) if ancillary else -1
 
 
 def _await_sender(carrier: _socket.socket) -> None:

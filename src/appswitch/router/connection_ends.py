@@ -1,15 +1,15 @@
-"""Tells the router which sockets of the host belong to programs. An `End` is one side of a connection."""
+"""Tells the router which sockets of the host belong to programs."""
 
 from __future__ import annotations
 
 import glob
 
 from appswitch.control.paths import RunDir
-from appswitch.table.connections.ends import End, read_ends_among
+from appswitch.table.connections.ends import SocketRecord, read_ends_among
 from appswitch.table.connections.inventory import KernelSocketInventory
 
 
-def ends_among(run_dir: RunDir, sockets: KernelSocketInventory, cookies: set[int]) -> list[End]:
+def ends_among(run_dir: RunDir, sockets: KernelSocketInventory, cookies: set[int]) -> list[SocketRecord]:
     """Return the ends of those sockets with these cookies that programs have."""
     if not cookies:
         return []

@@ -33,7 +33,7 @@ from appswitch.peer import singleton_mark
 from appswitch.router.connection_ends import ends_among
 from appswitch.router.members import Members
 from appswitch.table.cluster.record_index import INSTANCE
-from appswitch.table.connections.ends import REMOTE, End
+from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.table.connections.inventory import KernelSocketInventory
 from appswitch.table.store import Table
 
@@ -173,7 +173,7 @@ class Failover:
                 destinations[end.cookie] = vips.get(address, address), end.peer[1]
         return destinations
 
-    def _peer_address(self, end: End) -> bytes | None:
+    def _peer_address(self, end: SocketRecord) -> bytes | None:
         """Return the virtual address of a connection's other side, or None if this side's program has exited."""
         if not (program := self._table.program(end.program)):
             return None

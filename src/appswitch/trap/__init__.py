@@ -6,8 +6,7 @@ one program.
 
 For a connect(), `calls/dispatch.py` has the steps in order. It executes the route that `decisions` has cached, and
 `model/routing/balance.py` picks an instance. Then one of the `transports/` connects. The program gets the connected
-socket, so its data never passes through the worker. An *end* is our record of one side of a connection, with the
-virtual addresses that its program sees.
+socket, so its data never passes through the worker.
 
 A listen() creates a listener and a row in the service table (`listeners/`). `inbound/` accepts connections from other
 hosts and from outside, and delivers them to listeners. A call that cannot be answered yet is *parked* until an event

@@ -2,8 +2,7 @@
 
 The core passes descriptors as numbers, and keeps ownership of them unless a docstring says otherwise: `old` is the
 program's socket, and `new` its replacement. Functions that it calls for every connection are cached, so that no Python
-code runs on the fast path. A `Reach` is the decision to connect to a service, and `rows` are its instances. An `End` is
-the record of a connected socket, and a `Note` has a connection's virtual addresses.
+code runs on the fast path. A `Reach` is the decision to connect to a service, and `rows` are its instances.
 """
 
 from __future__ import annotations
@@ -95,9 +94,9 @@ ByEngine = results.ByEngine
 Call = seccomp.Call
 CorePlaceholder = core_placeholders.CorePlaceholder
 Direct = results.Direct
-End = ends.End
+SocketRecord = ends.SocketRecord
 Handshake = handshakes.Handshake
-Note = handoff.Note
+ConnectionAddresses = handoff.ConnectionAddresses
 Reach = results.Reach
 Translate = cluster_ip.Translate
 WaitingCall = waiting_calls.WaitingCall
@@ -105,17 +104,16 @@ WaitingCall = waiting_calls.WaitingCall
 #: The classes that native/core/names.h lists, for `verify`.
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
-    ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, EndIndex, End, Listeners,
-    OptionSets, Interruptions, FailedCalls, ProgramHandlers, PendingInstalls, HostnamePorts, PeerPorts,
-    sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
-    handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
-    Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
-    sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
-    OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
-    worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp, CachedDecision,
-    EgressPlan, NameDependency, Stamp, Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps,
-    EpollsByReader, EpollReader, SlowPaths, GateDialer, CorePlaceholder, core_placeholders.CorePlaceholders,
-    FailoverClients, EpollRecords,
+    ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.SocketRecords, EndIndex,
+    SocketRecord, Listeners, OptionSets, Interruptions, FailedCalls, ProgramHandlers, PendingInstalls, HostnamePorts,
+    PeerPorts, sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall,
+    ConnectionAddresses, handoff.Buffers, handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects,
+    connection.Sender, KeyRing, HeaderKey, Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation,
+    type(hashlib.sha256()), sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters,
+    frozenset, OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
+    worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp, CachedDecision, EgressPlan, NameDependency, Stamp,
+    Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps, EpollsByReader, EpollReader, SlowPaths,
+    GateDialer, CorePlaceholder, core_placeholders.CorePlaceholders, FailoverClients, EpollRecords,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.
@@ -208,10 +206,15 @@ def scope_of(program: TrappedProgram, sock: int) -> int:
 
 
 def put_in_queue(
-    worker: Worker, client: TrappedProgram, row: Service, server_fd: int, note: handoff.Note, has_marker: bool
+    worker: Worker,
+    client: TrappedProgram,
+    row: Service,
+    server_fd: int,
+    addresses: handoff.ConnectionAddresses,
+    has_marker: bool,
 ) -> None:
     """Queue a connection whose carrier has failed, at another instance if its listener has closed."""
-    full_queue.put(worker, row, server_fd, note._replace(marker=int(has_marker)), client)
+    full_queue.put(worker, row, server_fd, addresses._replace(marker=int(has_marker)), client)
 
 
 def take_back(
@@ -247,7 +250,7 @@ def continue_remote(
     old: int,
     reach: Reach,
     rows: Sequence[Service],
-    note: Note,
+    addresses: ConnectionAddresses,
     new: int,
     unsent: bytes,
     translation: cluster_ip.Translation | None,
@@ -266,12 +269,12 @@ def continue_remote(
         if translation is not None:
             attempt.next_endpoints = cluster_ip.later_choices(translation, given, partial(worker.decide, program))
         attempt.handler = connect.connect
-        if code := instances.try_trapped(attempt, reach, rows, note):
-            failed = cluster_ip.Choice(reach.destination, note.server_port, reach)
+        if code := instances.try_trapped(attempt, reach, rows, addresses):
+            failed = cluster_ip.Choice(reach.destination, addresses.server_port, reach)
             dispatch.fail_over(attempt, attempt.cluster_ip or (failed.address, failed.port), failed, code)
 
 
-def finish_hand_over(connect: CorePlaceholder, call: Call, end: End) -> None:
+def finish_hand_over(connect: CorePlaceholder, call: Call, end: SocketRecord) -> None:
     """Finish the core's replacement of a placeholder that still has other references."""
     background = connect.escalate()
     assert isinstance(background, BackgroundConnect)
@@ -284,7 +287,7 @@ def follow_remote(
     program: TrappedProgram,
     call: Call,
     rows: Sequence[Service],
-    end: End,
+    end: SocketRecord,
     new: int,
     nonblocking: bool,
     reach: Reach,

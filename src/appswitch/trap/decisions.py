@@ -23,7 +23,7 @@ from appswitch.model.routing.route import Caller, Lookup, route_address
 from appswitch.model.service import TCP, Service
 from appswitch.model.telemetry.flow import NO_LISTENER, Flow
 from appswitch.peer.balancer import Balancer, OpenConnections
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.hosts import Hosts
 from appswitch.table import redirects
 from appswitch.table.outside.outside_names import NameDependency
@@ -66,7 +66,9 @@ class LocalhostUrls(Protocol):
     ) -> bool:
         """Return whether this thread's connect must name its host first. `own` is its route as plain `localhost`."""
 
-    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note, *, has_waited: bool) -> None:
+    def hold(
+        self, program: TrappedProgram, delay_rule: str, fd: int, addresses: ConnectionAddresses, *, has_waited: bool
+    ) -> None:
         """Keep a copy of the server's end until the request names a host. Its flow shows `delay_rule`, if any."""
 
 

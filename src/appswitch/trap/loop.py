@@ -69,7 +69,7 @@ _DETACH_BATCH = 8
 
 def _unknown(_: Worker, program: TrappedProgram, call: Call) -> None:
     """Fail a call of a refused program, or one trapped by a filter that another client of the control socket made."""
-    program.fail(call, errno.ENOSYS)
+    program.answer(call, errno.ENOSYS)
 
 
 def _suggest_trap(number: int, label: str, path: str) -> None:
@@ -90,7 +90,7 @@ class ListenerReactions:
         self.queue_ready = accept.resume
         self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
-        self.on_late_note = accept.await_late_note
+        self.on_late_addresses = accept.await_late_addresses
         self.handshake_escalated = remote.take_over
         self.placeholder_escalated = remote.take_over_placeholder
 

@@ -15,7 +15,7 @@ from appswitch.channel import messages
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.host import memory
 from appswitch.linux.host.memory import Headroom
-from appswitch.table.connections.ends import Ends
+from appswitch.table.connections.ends import SocketRecords
 from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.supervisor_link import SupervisorLink
 
@@ -82,7 +82,7 @@ class MemoryReclaimer:
     Python cannot return their memory to the system, because small objects that are still in use fragment it.
     """
 
-    def __init__(self, events: Events, ends: Ends, supervisor: SupervisorLink) -> None:
+    def __init__(self, events: Events, ends: SocketRecords, supervisor: SupervisorLink) -> None:
         self._events = events
         self._ends = ends
         self._supervisor = supervisor

@@ -526,7 +526,7 @@ class TrappedProgram:
         """Answer with a value. `then` is told whether the thread was still waiting for it."""
         answers.queued.append(partial(self._send, call, value, 0, then))
 
-    def fail(self, call: Call, code: int) -> None:
+    def answer(self, call: Call, code: int) -> None:
         """Answer with an errno, or with success if it is 0."""
         if code == errno.EINPROGRESS and call.nr == NR.getsockopt:
             code = 0  # SO_ERROR has continued an interrupted connect, and has no value for one in progress

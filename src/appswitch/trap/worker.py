@@ -1,8 +1,8 @@
 """The shared state of a worker, the process that answers the socket calls that are trapped in programs.
 
 `Worker` builds the components that the call handlers (`calls/`) use, and turns a handler's exception into an errno.
-Nothing here may block. A *cookie* is a socket's SO_COOKIE. An *end* is our record of one connected socket, with the
-virtual addresses that its program sees. A *row* is a listener's entry in the service table, which all processes share.
+Nothing here may block. A *cookie* is a socket's SO_COOKIE. A *row* is a listener's entry in the service table, which
+all processes share.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.tcp import state_of
-from appswitch.table.connections.ends import End, Ends
+from appswitch.table.connections.ends import SocketRecord, SocketRecords
 from appswitch.table.containers.blocked_hosts import BlockedHosts
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
@@ -95,7 +95,7 @@ class Connecting(Protocol):
 class GateDialer(Protocol):
     """Connects trapped clients straight to this host's listeners of the kernel generator."""
 
-    def connect(self, attempt: Any, row: Service, note: handoff.Note) -> bool:
+    def connect(self, attempt: Any, row: Service, addresses: handoff.ConnectionAddresses) -> bool:
         """Connect the client and answer its call. Return False, and change nothing, if it must take the fallback."""
 
     def splice(self, near: int, far: int) -> None:
@@ -117,7 +117,7 @@ class Reactions(Protocol):
     def row_changed(self, worker: Worker, row: Service, /) -> None:
         """Handle a row that was added to the table, or removed."""
 
-    def on_late_note(self, worker: Worker, fd: int, /) -> None:
+    def on_late_addresses(self, worker: Worker, fd: int, /) -> None:
         """Wait until a client's socket and addresses arrive on `fd`, a Unix connection that was accepted too early."""
 
     def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
@@ -152,7 +152,9 @@ class Worker:
         self.egress_gateways = EgressGateways(self.table)
         self.accepted: Final = AcceptedSockets(f"{settings.run_dir}/state", supervisor)
         live_ends = LiveEnds(self.table, self.diag, self.programs, self.accepted)
-        self.ends: Final[Ends] = Ends(settings.ends, settings.index, lambda: live_ends.cookies(self.ends))
+        self.ends: Final[SocketRecords] = SocketRecords(
+            settings.ends, settings.index, lambda: live_ends.cookies(self.ends)
+        )
         self.bound_clients = BoundClients(self.ends, self.diag)
         self.peer_ports: Final = PeerPorts(self.ends, self.accepted)
         self.port_claims = PortClaims(self.table.lookup)
@@ -212,7 +214,9 @@ class Worker:
         self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")  # recognises Unix sockets that the switch made
         self.buffers: Final = handoff.Buffers.probe()  # sizes the buffers of Unix socket pairs
         #: Reads a client's socket and addresses from an entry of a listener's accept queue.
-        self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.on_late_note, self))
+        self.receiver = handoff.Receiver(
+            self.peers, self.buffers, self.counters, partial(reactions.on_late_addresses, self)
+        )
         self._failed_at: dict[str, float] = {}  # when each kind of persistent failure last occurred
 
     def set_worker_count(self, workers: int) -> None:
@@ -247,18 +251,18 @@ class Worker:
     def failed(self, program: TrappedProgram, call: Call, error: Exception) -> None:
         """Answer a call whose handler has raised `error`."""
         if isinstance(error, Failure):
-            program.fail(call, error.errno)
+            program.answer(call, error.errno)
         elif isinstance(error, OSError):
             if error.errno in (errno.ENOSPC, errno.EIO):
                 self.table_failed(error)
             elif error.errno not in _CALLER_ERRORS and not self.handle_fd_shortage(error):
                 log.warning("call %s of %s failed: %s", call.nr, program.identity.label, error)
                 self.counters.add(INTERNAL_ERRORS)
-            program.fail(call, error.errno if error.errno in _VISIBLE_ERRORS else errno.ENOBUFS)
+            program.answer(call, error.errno if error.errno in _VISIBLE_ERRORS else errno.ENOBUFS)
         else:
             self.counters.add(INTERNAL_ERRORS)
             log.error("error in the trap handler for call %s", call.nr, exc_info=error)
-            program.fail(call, errno.ENOBUFS)
+            program.answer(call, errno.ENOBUFS)
 
     def handle_fd_shortage(self, error: OSError) -> bool:
         """Return whether `error` means that descriptors have run out. If so, close the cached ones, and log it."""
@@ -311,7 +315,7 @@ class Worker:
             self.source_ports.forget(identity.source6)
         self._exit_collector.on_exit()
 
-    def end_of(self, cookie: int, sock: Borrowed) -> End | None:
+    def end_of(self, cookie: int, sock: Borrowed) -> SocketRecord | None:
         """Return any worker's record of a socket, or None. Raises NestedNamespace if a program made its namespace."""
         end = self.ends.get(cookie)
         if end is None and not self.is_only_worker and self._may_have_end(sock):

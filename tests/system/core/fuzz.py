@@ -23,7 +23,7 @@ from appswitch.linux.process import procmem
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.model.cluster.node import LocalNode
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 from appswitch.trap import core_support
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.inbound.arrivals import Arrivals
@@ -171,7 +171,7 @@ def fuzz(seconds, first):
         }
         assert min(counts.values()) >= _AT_LEAST, f"the core was hardly reached: {counts}"
         gc.collect()
-        left = [thing for thing in gc.get_objects() if type(thing) in (End, WaitingCall, Call)]
+        left = [thing for thing in gc.get_objects() if type(thing) in (SocketRecord, WaitingCall, Call)]
         assert len(left) < _AT_LEAST, f"{len(left)} objects were never let go"
         assert bench.descriptors() < descriptors + 40
         print(counts)

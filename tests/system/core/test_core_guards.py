@@ -37,7 +37,7 @@ def test_the_core_does_not_wait_for_a_device_that_its_user_makes_blocking(tmp_pa
 def owner_in_call(
     switch: Switch, trigger: Callable[[], None], is_wanted: Callable[[procfs.BlockedSyscall], bool]
 ) -> int:
-    """Stop the first worker in the first wanted system call after `trigger`, and return whom the watchdog would blame."""
+    """Stop the first worker in the first wanted system call after `trigger`, and return the owner of its work."""
     worker = next(each["pid"] for each in switch.ask("status")["processes"] if each["role"] == "worker-0")
     assert ptrace.interrupt(worker)
     os.waitpid(worker, ptrace.WALL)

@@ -102,7 +102,9 @@ def test_a_connection_whose_note_is_late(lab, actor_on):
         assert server.errno("l.accept()") == "EAGAIN"
         replace_worker(here)
         with gateway.accept()[0] as end:
-            handoff.send(carrier, end.fileno(), handoff.Note(INGRESS, pack(there.address), 1, row.vip, 80))
+            handoff.send(
+                carrier, end.fileno(), handoff.ConnectionAddresses(INGRESS, pack(there.address), 1, row.vip, 80)
+            )
         client.sendall(b"request")
         server(ECHO)
         assert fate(client) == b"request"

@@ -7,12 +7,12 @@ from appswitch.switch.published_ports import problem
 from appswitch.switch.queries.connections import RealSockets, live_connections
 from appswitch.switch.queries.queries import summed
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table.connections.ends import EGRESS, TCP, UNIX, End
+from appswitch.table.connections.ends import EGRESS, TCP, UNIX, SocketRecord
 from appswitch.trap.options import ProgramOptions
 
 
-def end(cookie: int, program: int, kind: int, *, server: bool = False) -> End:
-    return End(cookie, program, kind, 2, server, (pack("100.64.1.1"), 40000), (pack("2001:db8::1"), 80))
+def end(cookie: int, program: int, kind: int, *, server: bool = False) -> SocketRecord:
+    return SocketRecord(cookie, program, kind, 2, server, (pack("100.64.1.1"), 40000), (pack("2001:db8::1"), 80))
 
 
 def test_only_existing_sockets_of_live_programs_are_listed() -> None:

@@ -13,7 +13,7 @@ import pytest
 from appswitch.linux.sockets import placeholder
 from appswitch.model.address import pack
 from appswitch.peer import tcp
-from appswitch.table.connections.ends import REMOTE, End
+from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.transports.background import BackgroundConnect
 from support.program import DEADLINE
@@ -30,7 +30,7 @@ def pending():
         sock.setblocking(False)
         placeholder.begin(sock, peer := placeholder.new_peer())
         finder = SocketFinder(0, os.fstat(sock.fileno()).st_ino, (os.getpid(), sock.fileno()))
-        end = End(1, 1, REMOTE, socket.AF_INET, server=False, local=ADDRESS, peer=ADDRESS)
+        end = SocketRecord(1, 1, REMOTE, socket.AF_INET, server=False, local=ADDRESS, peer=ADDRESS)
         connect = BackgroundConnect(MagicMock(background={}), MagicMock(), end, finder, sock.getsockname()[1], peer)
         with closing(connect):
             yield SimpleNamespace(connect=connect, real=real, server=server, attempt=MagicMock(sock=sock))

@@ -36,7 +36,10 @@ def test_a_listener_closes_while_a_connect_holds_a_place_in_its_queue(tmp_path, 
         carrier = handoff.open_carrier(OLD.listener)
         old.close()
         client = SimpleNamespace(options=SimpleNamespace(transport="unix"))
-        attempt, note = SimpleNamespace(worker=worker, program=client), handoff.Note(UNIX, WEB, 1, WEB, 80)
+        attempt, note = (
+            SimpleNamespace(worker=worker, program=client),
+            handoff.ConnectionAddresses(UNIX, WEB, 1, WEB, 80),
+        )
         instances._by_carrier(attempt, OLD, carrier, end.fileno(), note)
         carrier.close()
         assert handoff.poll_now(new.fileno())
@@ -48,7 +51,10 @@ def test_a_private_loopback_gets_no_connection_of_another_program(private):
     namespaces = SimpleNamespace(under=lambda _: [SimpleNamespace(private=private)], owns=lambda _, row: row is NEW)
     worker = SimpleNamespace(table=SimpleNamespace(engine_namespaces=namespaces))
     closed = SimpleNamespace(row=OLD, program=1)
-    assert successors._is_reachable(worker, closed, NEW, handoff.Note(REMOTE, LOOPBACK4, 1, LOOPBACK4, 80)) != private
+    assert (
+        successors._is_reachable(worker, closed, NEW, handoff.ConnectionAddresses(REMOTE, LOOPBACK4, 1, LOOPBACK4, 80))
+        != private
+    )
 
 
 def test_ports_linger_in_limited_numbers_and_for_a_limited_time(monkeypatch):

@@ -26,7 +26,7 @@ def test_a_waiting_call_ends_exactly_once(tmp_path, request, how):
     said, made, file = [], {1}, str(tmp_path / "pending")
     generator = SimpleNamespace(valid=lambda call: call.id in made, mark_waiting=lambda _: None)
     program = SimpleNamespace(
-        number=1, generator=generator, reply=lambda _: said.append(0), fail=lambda _, code: said.append(code)
+        number=1, generator=generator, reply=lambda _: said.append(0), answer=lambda _, code: said.append(code)
     )
     events, awake, ready = Events(Counters(str(tmp_path / "counters"))), os.eventfd(1), os.eventfd(1)
     request.addfinalizer(lambda: (os.close(awake), os.close(ready)))

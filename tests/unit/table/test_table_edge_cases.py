@@ -109,9 +109,9 @@ def test_a_blocked_node_is_avoided_and_reported_until_it_answers(table):
 
 
 def test_the_most_recent_ends_are_selected(tmp_path, monkeypatch):
-    known = ends.Ends(str(tmp_path / "ends"), 0, set)
+    known = ends.SocketRecords(str(tmp_path / "ends"), 0, set)
     for cookie, program in enumerate([1, 2, 1, 1, 3], start=1):
-        known.add(ends.End(cookie, program, ends.TCP, 2, False, (CLIENT, cookie), (ADDRESS, 80)))
+        known.add(ends.SocketRecord(cookie, program, ends.TCP, 2, False, (CLIENT, cookie), (ADDRESS, 80)))
     monkeypatch.setattr(ends, "_INITIAL_SLOTS", 2)
     assert [end.cookie for end in known.latest(2)] == [5, 4]
     assert known.newest({1, 2}) == {2, 3, 4}

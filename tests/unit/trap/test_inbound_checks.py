@@ -61,7 +61,9 @@ def test_a_successor_gets_only_the_clients_that_could_reach_it_themselves():
         worker, closed = Mock(), Mock(row=row(), program=row().program)
         worker.table.program.return_value = None  # so nothing shows that it has published the port
         successor = replace(row(), program=row().program + 1, **changes)
-        return successors._is_reachable(worker, closed, successor, handoff.Note(kind, CLIENT, 1, row().vip, 80))
+        return successors._is_reachable(
+            worker, closed, successor, handoff.ConnectionAddresses(kind, CLIENT, 1, row().vip, 80)
+        )
 
     assert is_reachable(REMOTE)
     assert not is_reachable(REMOTE, bound=LOOPBACK4)

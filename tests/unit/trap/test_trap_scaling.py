@@ -18,7 +18,7 @@ from appswitch.model.apps.url_names import NameOwner
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.table.connections import end_index
 from appswitch.table.connections.end_index import ENTRIES, EndIndex
-from appswitch.table.connections.ends import EGRESS, End, Ends
+from appswitch.table.connections.ends import EGRESS, SocketRecord, SocketRecords
 from appswitch.table.store import Table
 from appswitch.trap.inbound.published_arrivals import PublishedPort, PublishedPorts
 from appswitch.trap.inspection.epolls import Epolls
@@ -26,7 +26,7 @@ from appswitch.trap.inspection.live_ends import MIN_NEW_ENDS, LiveEnds
 
 
 def end(cookie, program=1):
-    return End(cookie, program, EGRESS, socket.AF_INET, True, (LOOPBACK4, 1), (LOOPBACK4, 2))
+    return SocketRecord(cookie, program, EGRESS, socket.AF_INET, True, (LOOPBACK4, 1), (LOOPBACK4, 2))
 
 
 def calls_of(monkeypatch, owner, name):
@@ -38,7 +38,7 @@ def calls_of(monkeypatch, owner, name):
 
 def test_one_scan_finds_all_old_ends_and_new_ones_need_none(tmp_path, monkeypatch):
     scans = calls_of(monkeypatch, EndIndex, "_scan")
-    ours, theirs = (Ends(f"{tmp_path}/ends-{worker}", worker, set) for worker in (0, 3))
+    ours, theirs = (SocketRecords(f"{tmp_path}/ends-{worker}", worker, set) for worker in (0, 3))
     assert ours.find(1) is None
     for cookie in range(1, 10):
         theirs.add(end(cookie))
@@ -53,14 +53,14 @@ def test_one_scan_finds_all_old_ends_and_new_ones_need_none(tmp_path, monkeypatc
 
 
 def test_the_file_of_a_released_worker_is_found_without_entries(tmp_path):
-    Ends(f"{tmp_path}/ends-1", 1, set).add(end(7))
+    SocketRecords(f"{tmp_path}/ends-1", 1, set).add(end(7))
     (tmp_path / end_index.FILE_NAME).unlink()
-    assert Ends(f"{tmp_path}/ends-0", 0, set).find(7) == end(7)
+    assert SocketRecords(f"{tmp_path}/ends-0", 0, set).find(7) == end(7)
 
 
 def test_sweeps_get_rarer_as_other_workers_have_more_sockets(tmp_path):
     others, sweeps = set(range(1 << 20, (1 << 20) + 60_000)), []
-    ends = Ends(f"{tmp_path}/ends-0", 0, lambda: sweeps.append(1) or others)
+    ends = SocketRecords(f"{tmp_path}/ends-0", 0, lambda: sweeps.append(1) or others)
     for cookie in range(1, 50_000):
         ends.add(end(cookie))
     assert len(sweeps) <= 4  # and not one for every 4,096

@@ -1,6 +1,6 @@
 """Lists the TCP sockets of `--generator kernel` programs, by reading their BPF socket storage through sock_diag.
 
-BPF programs (*hooks*) connected them, so no process of the switch knows them. An `End` is one side of a connection.
+BPF programs (*hooks*) connected them, so no process of the switch knows them.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from appswitch.linux.sockets import sock_diag
 from appswitch.model.telemetry import flow
 from appswitch.table import compiled
 from appswitch.table.connections import ends
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 from appswitch.table.connections.inventory import KernelConnection, KernelSocketInventory
 
 #: For each path: the kind of connection end that policy treats alike, and the transport's name in listings.
@@ -44,7 +44,7 @@ class KernelSockets(KernelSocketInventory):
                 kind, transport = _PATHS[state.path]
                 local = state.local, state.local_port
                 peer = state.peer, state.peer_port
-                end = End(sock.cookie, state.program, kind, sock.family, server, local, peer)
+                end = SocketRecord(sock.cookie, state.program, kind, sock.family, server, local, peer)
                 end.leads_outside = (local, peer) in to_outside
                 result.append(KernelConnection(end, transport, not sock.inode and sock.has_unread_data))
         return result

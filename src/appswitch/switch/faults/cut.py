@@ -1,6 +1,6 @@
 """Implements `fault add --cut`: closes the open TCP connections that a fault applies to, at their clients' ends.
 
-It finds and closes sockets as `policy apply --cut` does. An `End` is one side of a connection.
+It finds and closes sockets as `policy apply --cut` does.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from appswitch.peer.tcp import is_connecting
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View
 from appswitch.table import redirects
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 from appswitch.table.fault_matching import FaultMatcher
 from appswitch.table.outside.outside_names import OutsideNames
 from appswitch.table.store import Table
@@ -49,7 +49,7 @@ class _FaultSweep:
             for entry in view.entries
             if fault.is_from(entry.number, entry.identity)
         }
-        self._closed: list[End] = []
+        self._closed: list[SocketRecord] = []
         self.warnings: list[str] = []
 
     def run(self) -> None:
@@ -67,7 +67,7 @@ class _FaultSweep:
         for cookie in ends.keys() & cut_sockets.open_cookies(self._view).keys():
             self._warn(ends[cookie], "its socket is out of the switch's reach")
 
-    def _matching_ends(self) -> dict[int, End]:
+    def _matching_ends(self) -> dict[int, SocketRecord]:
         """Return the clients' ends of the connections to the fault's target, by cookie. Some may be closed."""
         stored = cut_sockets.recorded_ends(self._view)
         stored += [connection.end for connection in self._view.sockets.connections(self._table.directory)]
@@ -80,7 +80,7 @@ class _FaultSweep:
         }
         return {end.cookie: end for end in stored if (end.program, end.peer) in matching}
 
-    def _visit(self, end: End, sock: socket.socket) -> None:
+    def _visit(self, end: SocketRecord, sock: socket.socket) -> None:
         """Close an open connection. One that is still connecting stays, because the fault itself may be holding it."""
         if not cut_sockets.is_open(sock) or (sock.family != socket.AF_UNIX and is_connecting(sock)):
             return
@@ -93,7 +93,7 @@ class _FaultSweep:
         else:
             self._closed.append(end)
 
-    def _warn(self, end: End, reason: str) -> None:
+    def _warn(self, end: SocketRecord, reason: str) -> None:
         label = self._clients[end.program].identity.label
         self.warnings.append(f"the connection from {label} to {show(*end.peer)} was not cut: {reason}")
 

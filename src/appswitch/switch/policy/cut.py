@@ -1,9 +1,9 @@
 """Implements `policy apply --cut`: closes open TCP connections that the policy denies.
 
-The relay (UDP) and gateway processes are woken to do the same. An *end* is one side of a connection. Each host checks
-all its ends, of clients and servers, so a connection is closed even if the other end is unreachable. A server's end is
-first held by a *worker* (the process that answers programs' system calls), then waits in the listener's queue, and is
-then accepted. Ends are visited in that order, so that none is missed.
+The relay (UDP) and gateway processes are woken to do the same. Each host checks all its ends, of clients and servers,
+so a connection is closed even if the other end is unreachable. A server's end is first held by a *worker* (the process
+that answers programs' system calls), then waits in the listener's queue, and is then accepted. Ends are visited in that
+order, so that none is missed.
 
 Connections that are still connecting, half-closed or queued are closed too, and a queued request is discarded. Those of
 a host that is on standby after `down --force` are cut when its next switch adopts the programs.
@@ -32,7 +32,7 @@ from appswitch.switch.policy.cut_verdict import outcomes
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import changes
-from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, End
+from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, SocketRecord
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 from appswitch.trap.listeners import queue_export
@@ -81,10 +81,10 @@ class _Sweep:
         self._settled: set[ConnectionKey | int] = set()
         self._warnings: dict[ConnectionKey | int, str] = {}
         #: The accepted ends whose peers could not be identified, by cookie.
-        self._undecided: dict[int, End] = {}
+        self._undecided: dict[int, SocketRecord] = {}
         self.problems: list[str] = []
 
-    def run(self, queued: list[End]) -> None:
+    def run(self, queued: list[SocketRecord]) -> None:
         """Check every end. `queued` are those with data at a `--generator kernel` listener, which cannot be dropped."""
         self._peers = PeerResolver(self._view, self._table, self._entries, cut_sockets.open_cookies(self._view))
         self._read_ends()
@@ -130,7 +130,7 @@ class _Sweep:
         lines = sorted(line for key, line in self._warnings.items() if key not in self._settled)
         return CutReport(version_id, len(self._closed), self.problems + lines)
 
-    def _read_ends(self) -> dict[int, End]:
+    def _read_ends(self) -> dict[int, SocketRecord]:
         """Reload this host's programs, and return the recorded ends of their connections by cookie."""
         stored = cut_sockets.recorded_ends(self._view)
         stored += [connection.end for connection in self._view.sockets.connections(self._table.directory)]
@@ -168,14 +168,14 @@ class _Sweep:
                 if program in self._entries:
                     with socket.socket(fileno=os.dup(fd)) as sock:
                         addresses = (metadata.server, metadata.server_port), (metadata.client, metadata.client_port)
-                        end = End(cookie_of(sock), program, metadata.kind, sock.family, True, *addresses)
+                        end = SocketRecord(cookie_of(sock), program, metadata.kind, sock.family, True, *addresses)
                         self._peers.add([end])
                         self._visit(end, sock, queued=True)
         except OSError as error:
             reason = error.strerror or error
             self.problems.append(f"connections waiting {location}: the worker did not list them ({reason})")
 
-    def _visit(self, end: End, sock: socket.socket, *, queued: bool) -> None:
+    def _visit(self, end: SocketRecord, sock: socket.socket, *, queued: bool) -> None:
         """Close `sock` if the policy denies its connection. `queued` means that the server has not accepted it yet."""
         if end.cookie in self._visited:
             return
@@ -201,7 +201,7 @@ class _Sweep:
                 self._closed.add(self._connection_key(end))
         self._settled.add(self._connection_key(end))
 
-    def _evaluate(self, end: End, real_peer: Address | None) -> tuple[bool | None, str]:
+    def _evaluate(self, end: SocketRecord, real_peer: Address | None) -> tuple[bool | None, str]:
         """Return whether the policy allows the connection, or None and the reason why that cannot be determined."""
         if not end.server and self._table.cluster_ips.has(*end.peer):
             if end.kind != EGRESS:
@@ -224,14 +224,14 @@ class _Sweep:
                 return verdicts.pop(), ""
         return None, max(peer.unknown_reason for peer in peers) or _AMBIGUOUS
 
-    def _connection_key(self, end: End) -> ConnectionKey | int:
+    def _connection_key(self, end: SocketRecord) -> ConnectionKey | int:
         """Return a key that identifies the connection, so that its two ends are counted once."""
         return end.cookie if end.kind in HOST_NETWORK_KINDS else self._peers.connection_key(end)
 
-    def _warn(self, end: End, reason: str) -> None:
+    def _warn(self, end: SocketRecord, reason: str) -> None:
         self._warnings[self._connection_key(end)] = f"{self._describe(end)}: {reason}"
 
-    def _warn_of_queued_requests(self, queued: Iterable[End]) -> None:
+    def _warn_of_queued_requests(self, queued: Iterable[SocketRecord]) -> None:
         """Warn of requests that may be denied but that their servers can still read."""
         for end in queued:
             allowed, unknown_reason = self._evaluate(end, None)
@@ -241,7 +241,7 @@ class _Sweep:
                     f"{self._describe(end)}: {reason}, and its server can still read the queued request"
                 )
 
-    def _describe(self, end: End) -> str:
+    def _describe(self, end: SocketRecord) -> str:
         label, peer = self._entries[end.program].identity.label, show(*end.peer)
         return f"{peer} → {label}:{end.local[1]}" if end.server else f"{label} → {peer}"
 

@@ -5,9 +5,9 @@ in steps: the hosts that may have the peer, their programs with that virtual IP,
 side of the connection. Other hosts are asked over the network. If one does not reply, the service table is used, which
 has its listeners and its *claims* (names and virtual IPs in use), but not the tags of its clients.
 
-An `End` is one side of a connection as its program sees it: `local` and `peer` are (virtual IP, port). Its `kind` is
-REMOTE between hosts, and INGRESS or EGRESS from or to the outside. `real_peer` is the (IP, port) that its socket is
-actually connected to, if known. A `Party` has the attributes of a program that policy rules match.
+A socket's `local` and `peer` are (virtual IP, port). Its `kind` is REMOTE between hosts, and INGRESS or EGRESS from or
+to the outside. `real_peer` is the (IP, port) that its socket is actually connected to, if known. A `Party` has the
+attributes of a program that policy rules match.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import redirects
 from appswitch.table.cluster import gateways
-from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, End
+from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, SocketRecord
 from appswitch.table.outside.outside_names import OutsideNames
 from appswitch.table.store import Table
 from appswitch.trap.options import GATEWAY
@@ -86,39 +86,39 @@ class PeerResolver:
         }
         self._remote_ends.clear()
 
-    def add(self, ends: Iterable[End]) -> None:
+    def add(self, ends: Iterable[SocketRecord]) -> None:
         """Register ends on this host, so that each can be found from the opposite end."""
         for end in ends:
             self._local_ends[self.connection_key(end), end.server][end.cookie] = end.program
 
-    def prefetch_programs(self, ends: Iterable[End]) -> None:
+    def prefetch_programs(self, ends: Iterable[SocketRecord]) -> None:
         """Query the remote hosts of these ends in parallel, so that their timeouts do not add up."""
         real_peers = filter(None, (self._open_sockets.get(end.cookie) for end in ends if end.kind == REMOTE))
         self._load_programs({host for real_peer in real_peers for host in self._hosts_at.get(real_peer[0], ())})
 
-    def connection_key(self, end: End) -> ConnectionKey:
+    def connection_key(self, end: SocketRecord) -> ConnectionKey:
         client, server = (end.peer, end.local) if end.server else (end.local, self._peer_of(end))
         return self._vip_for(end, server[0]), client, server
 
-    def _peer_of(self, end: End) -> Address:
+    def _peer_of(self, end: SocketRecord) -> Address:
         """Return the peer's address as the peer itself sees it, which differs if the client was redirected."""
         if end.server or end.kind == EGRESS or self._leads_outside(end):
             return end.peer
         address, port = end.peer
         return redirects.server_address(self._table, self._entries[end.program].identity, address), port
 
-    def _leads_outside(self, end: End) -> bool:
+    def _leads_outside(self, end: SocketRecord) -> bool:
         """Return whether a client reaches an outside address through a gateway or this host's gateway process."""
         if end.leads_outside:
             return not self._table.engine_namespaces.under(end.peer[0])  # which would be a detour to a virtual IP
         return self._open_sockets.get(end.cookie) in self._egress_gateways  # releases up to 0.6.0 set no flag
 
-    def _vip_for(self, end: End, address: bytes) -> bytes:
+    def _vip_for(self, end: SocketRecord, address: bytes) -> bytes:
         """Return the virtual IP that `address` means to the end's program. Loopback means its own."""
         vip, _ = vip_and_destination(self._entries[end.program].identity, address)
         return vip
 
-    def candidates(self, end: End, real_peer: Address | None, *, thorough: bool) -> list[PeerCandidate]:
+    def candidates(self, end: SocketRecord, real_peer: Address | None, *, thorough: bool) -> list[PeerCandidate]:
         """Return every possible peer of `end`, at least one. With `thorough`, extra requests narrow the list down."""
         # A container's namespace (*engine namespace*) also has IPs from its engine. `routed` tells policy that one was
         # used.
@@ -136,7 +136,7 @@ class PeerResolver:
         routed = own_namespace is not None and end.server and own_namespace.attachment(end.local[0]) is not None
         return [peer._replace(routed=routed) for peer in self._by_virtual_ip(end, real_peer, thorough)]
 
-    def _by_virtual_ip(self, end: End, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
+    def _by_virtual_ip(self, end: SocketRecord, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
         """Return the possible peers of a connection that does not use a container engine's address."""
         vip = self._vip_for(end, self._peer_of(end)[0])
         is_remote_client = end.kind == REMOTE and not end.server
@@ -157,7 +157,7 @@ class PeerResolver:
             peers += self._outside(end)  # it may have used an egress gateway that has since moved or failed
         return peers
 
-    def _outside(self, end: End) -> list[PeerCandidate]:
+    def _outside(self, end: SocketRecord) -> list[PeerCandidate]:
         """Return an outside peer with the names that the program has for it, and with one that it may have had."""
         address, port = end.peer
         if end.server or not by_name.has_domains(self._access):
@@ -181,7 +181,7 @@ class PeerResolver:
         self._load_programs(hosts)
         return hosts
 
-    def _search_hosts(self, claiming: list[str], end: End, vip: bytes) -> list[str]:
+    def _search_hosts(self, claiming: list[str], end: SocketRecord, vip: bytes) -> list[str]:
         """Return the hosts that have the opposite end, or else those that may have it.
 
         The claims are only a hint. They lack the programs of absent hosts, and those that a policy's owners cut off.
@@ -191,19 +191,19 @@ class PeerResolver:
             return holders
         return claiming + [host for host in members if self._programs[host] is None and host not in claiming]
 
-    def _holders(self, hosts: list[str], end: End, vip: bytes) -> list[str]:
+    def _holders(self, hosts: list[str], end: SocketRecord, vip: bytes) -> list[str]:
         """Return those of the hosts that have the opposite end."""
         self._load_programs(hosts)
         self._load_ends([host for host in hosts if self._programs[host] is not None])
         return [host for host in hosts if self._has_other_end(host, end, vip)]
 
-    def _has_other_end(self, host: str, end: End, vip: bytes) -> bool:
+    def _has_other_end(self, host: str, end: SocketRecord, vip: bytes) -> bool:
         if host == _THIS_HOST:
             return bool(self._local_peers(end, vip))
         return self._programs[host] is not None and bool(self._remote_peers(host, end))
 
     def _on_host(
-        self, host: str, end: End, vip: bytes, real_peer: Address | None, thorough: bool
+        self, host: str, end: SocketRecord, vip: bytes, real_peer: Address | None, thorough: bool
     ) -> list[PeerCandidate]:
         """Return the programs on `host` that may be the peer at the virtual IP `vip`."""
         if (programs := self._programs[host]) is None:
@@ -221,7 +221,7 @@ class PeerResolver:
             numbers = (numbers & self._remote_peers(host, end)) or (numbers & listening) or numbers
         return [PeerCandidate(programs[number]) for number in numbers]
 
-    def _local_peers(self, end: End, vip: bytes) -> set[int]:
+    def _local_peers(self, end: SocketRecord, vip: bytes) -> set[int]:
         """Return the numbers of the local programs that hold the opposite end."""
         if by_cookie := self._local_ends.get((self.connection_key(end), not end.server)):
             # Ports are reused: a closed socket counts only if there is no open one, and then the newest.
@@ -230,7 +230,7 @@ class PeerResolver:
         is_health_check = end.server and end.kind != REMOTE and vip == self._entries[end.program].identity.vip
         return {end.program} if is_health_check else set()
 
-    def _remote_peers(self, host: str, end: End) -> set[int]:
+    def _remote_peers(self, host: str, end: SocketRecord) -> set[int]:
         """Return the numbers of the programs on `host` that hold the opposite end. The host is asked only once."""
         self._load_ends([host])
         return self._remote_ends[host][show(*self._peer_of(end)), show(*end.local), not end.server]
@@ -252,7 +252,7 @@ class PeerResolver:
                 return show(instance.destination, int(port))
         return endpoint
 
-    def _listeners(self, host: str, end: End, vip: bytes, real_peer: Address | None) -> list[Service]:
+    def _listeners(self, host: str, end: SocketRecord, vip: bytes, real_peer: Address | None) -> list[Service]:
         """Return the services on `host` that a client's end may have connected to."""
         return [
             row
@@ -261,7 +261,7 @@ class PeerResolver:
             and (end.kind != REMOTE or real_peer is None or row.real[1] == real_peer[1])
         ]
 
-    def _from_table(self, host: str, end: End, vip: bytes, real_peer: Address | None) -> list[PeerCandidate]:
+    def _from_table(self, host: str, end: SocketRecord, vip: bytes, real_peer: Address | None) -> list[PeerCandidate]:
         """Infer the peers from the service table, for a host that is too old to be asked or does not reply."""
         if rows := self._listeners(host, end, vip, real_peer):
             return [PeerCandidate(self._access.party(row)) for row in rows]

@@ -18,7 +18,7 @@ from appswitch.linux.sockets import sock_diag, sockaddr
 from appswitch.peer.tcp import has_failed
 from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table.connections.ends import End, read_ends
+from appswitch.table.connections.ends import SocketRecord, read_ends
 from appswitch.trap.program import cookie_of
 
 Address = tuple[bytes, int]
@@ -27,7 +27,7 @@ _AF_UNSPEC_ADDRESS = bytes(16)  # connecting a TCP socket to it resets its conne
 _SO_PEERNAME = 28
 
 
-def recorded_ends(view: View) -> list[End]:
+def recorded_ends(view: View) -> list[SocketRecord]:
     """Return what the workers have recorded about their programs' connections. Some may be closed by now."""
     return [end for path in glob.glob(f"{glob.escape(view.run_dir.state)}/ends-*") for end in read_ends(path)]
 

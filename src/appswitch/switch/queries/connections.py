@@ -1,8 +1,8 @@
 """Lists the open connections of this host's programs, for `ps --connections`, `inspect` and `top`.
 
-Each row is an *end*: one side of a connection, as its program sees it. Ends are recorded in the `ends-*` files or, if
-BPF handles the program's calls, in BPF maps. The files may be stale, so sock_diag(7) tells which sockets still exist.
-A *part* is one program of an application, such as `shop/api`. All parts of an application share one virtual IP.
+Each row has one socket, as its program sees it. Sockets are recorded in the `ends-*` files or, if BPF handles the
+program's calls, in BPF maps. The files may be stale, so sock_diag(7) tells which sockets still exist. A *part* is one
+program of an application, such as `shop/api`. All parts of an application share one virtual IP.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from appswitch.switch.api import documents
 from appswitch.switch.queries.captures import Capture, captures
 from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.table import redirects
-from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
+from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, SocketRecord, read_ends
 from appswitch.table.store import Table
 
 
@@ -50,7 +50,7 @@ def connections(view: View, table: Table | None = None) -> list[documents.Connec
 
 
 def live_connections(
-    ends: list[End], labels: dict[int, str], live_cookies: Callable[[int], set[int]], real: RealSockets
+    ends: list[SocketRecord], labels: dict[int, str], live_cookies: Callable[[int], set[int]], real: RealSockets
 ) -> list[documents.ConnectionBase]:
     """Return rows for the ends whose sockets still exist. `live_cookies` returns the existing sockets of a kind."""
     cookies = {kind: live_cookies(kind) for kind in {end.kind for end in ends}}
@@ -61,7 +61,7 @@ def live_connections(
     ]
 
 
-def _row(end: End, label: str, transport: str, real: RealSockets) -> documents.ConnectionBase:
+def _row(end: SocketRecord, label: str, transport: str, real: RealSockets) -> documents.ConnectionBase:
     name, part = app_tags.split(label)
     capture = real.captures.get(end.cookie)
     return {

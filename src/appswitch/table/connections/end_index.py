@@ -1,4 +1,4 @@
-"""Finds which worker has the record of a connected socket (an *end*, see `ends.py`), and in which slot of its file.
+"""Finds which worker has the record of a connected socket, and in which slot of its file.
 
 All workers share a mapped hash table without chains. Cookies (SO_COOKIE) mostly increase, and an entry keeps the
 highest one that has hashed to it. So one read finds a recent end, or shows that there is none. Only for an older socket

@@ -1,4 +1,4 @@
-"""Tracks the *ends* of programs' connections by SO_COOKIE. An end is one side of a connection, as its program sees it.
+"""Records the connected sockets of programs by SO_COOKIE, with the addresses and state that each program sees.
 
 A cookie stays the same across dup, fork and SCM_RIGHTS and is never reused (socket(7)), so no call must be trapped to
 follow a socket. Ends are written through to a shared file, from which a restarted worker recovers them and which
@@ -32,15 +32,15 @@ KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: 
 #: The kinds of ends that are sockets in the host's own network namespace.
 HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS, KERNEL)
 _SERVER, _CLOSED, _OUTSIDE = 1, 2, 128  # the bits of a record's flags
-#: The bits of `End.binding`, which are stored among those flags: the program bound the socket; to all addresses; with
-#: SO_REUSEADDR; with SO_REUSEPORT. HIDDEN_REUSE means that only the worker has set SO_REUSEADDR.
+#: The bits of `SocketRecord.binding`, which are stored among those flags: the program bound the socket; to all
+#: addresses; with SO_REUSEADDR; with SO_REUSEPORT. HIDDEN_REUSE means that only the worker has set SO_REUSEADDR.
 BOUND, WILDCARD, REUSES_ADDRESS, REUSES_PORT, HIDDEN_REUSE = 4, 8, 16, 32, 64
 SHARES_PORT = REUSES_ADDRESS | REUSES_PORT
 _FLAGS_OFFSET = 14
 _RECORD = struct.Struct("=QIBBHHH16s16sIH6x")  # see `_unpack`
 #: The number of an end's options in `OptionSets`, and its position in a record.
 _OPTIONS, _OPTIONS_OFFSET = struct.Struct("=I"), 52
-#: The same for `End.substitute_port`.
+#: The same for `SocketRecord.substitute_port`.
 _SUBSTITUTE_PORT = struct.Struct("=H")
 _SUBSTITUTE_PORT_OFFSET = 56
 _COOKIE = struct.Struct("=Q")
@@ -54,7 +54,7 @@ ConnectionNames = tuple[int, tuple[bytes, int], tuple[bytes, int]]
 
 
 @dataclass(slots=True)
-class End:
+class SocketRecord:
     """One end of a connection, with the addresses and state that its program must see.
 
     `family` is the one that the program asked for (AF_INET or AF_INET6). `in_progress` means that a non-blocking
@@ -97,14 +97,14 @@ class End:
         return not self.server and self.peer[1] == DNS_PORT and self.kind != EGRESS and not self.leads_outside
 
 
-class Ends:
+class SocketRecords:
     """The ends that one worker knows, by cookie. A shared file preserves them across the worker's restarts."""
 
     def __init__(self, path: str, worker: int, live: Callable[[], set[int]]) -> None:
         """Load the file at `path`. When it is full, `live` is called for the cookies of all existing sockets."""
         self._live = live
-        self._by_cookie: Final[dict[int, End]] = {}
-        self._of_other_workers = BoundedDict[int, End | None](_INITIAL_SLOTS, evict_all=True)
+        self._by_cookie: Final[dict[int, SocketRecord]] = {}
+        self._of_other_workers = BoundedDict[int, SocketRecord | None](_INITIAL_SLOTS, evict_all=True)
         self._index: Final = EndIndex(os.path.dirname(path), worker, _RECORD.size)
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         self._slot_count = max(_INITIAL_SLOTS, os.fstat(self._fd).st_size // _RECORD.size)
@@ -126,7 +126,7 @@ class Ends:
         #: The slots that were added only to make sweeps rarer. That many ends are no sign of a peak.
         self.spare_slots = 0
 
-    def add(self, end: End, connected: bool = True) -> None:
+    def add(self, end: SocketRecord, connected: bool = True) -> None:
         """Add an end. Unless `connected`, the file has it as closed until `persist_closed` says otherwise."""
         if not self._free:
             self._free_slots()
@@ -152,7 +152,7 @@ class Ends:
         )
         self._index.add(end.cookie, end.slot)
 
-    def set_substitute_port(self, end: End, port: int) -> None:
+    def set_substitute_port(self, end: SocketRecord, port: int) -> None:
         """Set an end's `substitute_port`, also in the file."""
         end.substitute_port = port
         if end.slot >= 0:
@@ -168,13 +168,13 @@ class Ends:
             numbers = words[_OPTIONS_OFFSET // _OPTIONS.size :: _RECORD.size // _OPTIONS.size].tolist()
         return [numbers[end.slot] for end in self if end.slot >= 0]
 
-    def find_passed(self, cookie: int) -> End | None:
+    def find_passed(self, cookie: int) -> SocketRecord | None:
         """Look up a socket that one of our programs has, and that may have come from another worker's. This caches."""
         if cookie not in self._of_other_workers:
             self._of_other_workers[cookie] = self.find(cookie)
         return self._of_other_workers[cookie]
 
-    def find(self, cookie: int) -> End | None:
+    def find(self, cookie: int) -> SocketRecord | None:
         """Return a copy of any worker's end."""
         for path, offset in self._index.candidates(cookie):
             with suppress(FileNotFoundError), open(path, "rb", buffering=0) as file:
@@ -184,7 +184,7 @@ class Ends:
                     return end
         return None
 
-    def latest(self, limit: int) -> Iterator[End]:
+    def latest(self, limit: int) -> Iterator[SocketRecord]:
         """Return at most `limit` of the most recent ends, newest first."""
         return islice(reversed(self._by_cookie.values()), limit)
 
@@ -223,7 +223,7 @@ class Ends:
             self.by_names.clear()
             self.by_names.update(current)
 
-    def __iter__(self) -> Iterator[End]:
+    def __iter__(self) -> Iterator[SocketRecord]:
         return iter(self._by_cookie.values())
 
     def __len__(self) -> int:
@@ -263,7 +263,7 @@ def _sets_path(path: str) -> str:
     return os.path.join(directory, f"options-{name}")  # readers take every file named ends-* for one of ends
 
 
-def read_ends(path: str, *, with_options: bool = False) -> Iterator[End]:
+def read_ends(path: str, *, with_options: bool = False) -> Iterator[SocketRecord]:
     """Yield the ends in a worker's file, including closed ones. Compare the cookies with sock_diag to tell which."""
     with open(path, "rb") as file:
         data = file.read()
@@ -273,7 +273,7 @@ def read_ends(path: str, *, with_options: bool = False) -> Iterator[End]:
             yield end
 
 
-def read_ends_among(path: str, cookies: set[int]) -> list[End]:
+def read_ends_among(path: str, cookies: set[int]) -> list[SocketRecord]:
     with open(path, "rb") as file:
         data = file.read()
     stored = memoryview(data).cast("Q")[:: _RECORD.size // 8].tolist()
@@ -281,7 +281,7 @@ def read_ends_among(path: str, cookies: set[int]) -> list[End]:
     return list(filter(None, ends))
 
 
-def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems]) -> End | None:
+def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems]) -> SocketRecord | None:
     fields = _RECORD.unpack_from(data, offset)
     cookie, program, kind, family, flags, lport, pport, laddr, paddr, number, substitute_port = fields
     if not cookie:
@@ -289,7 +289,7 @@ def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems
     server, closed, binding = bool(flags & _SERVER), bool(flags & _CLOSED), flags & ~(_SERVER | _CLOSED | _OUTSIDE)
     local, peer, options = (laddr, lport), (paddr, pport), dict(sets.get(number, ()))
     # A client counts as in progress, because a connect() that was not answered yet will be repeated.
-    end = End(cookie, program, kind, family, server, local, peer, not server, closed, options, binding=binding)
+    end = SocketRecord(cookie, program, kind, family, server, local, peer, not server, closed, options, binding=binding)
     end.leads_outside = bool(flags & _OUTSIDE)
     end.substitute_port = substitute_port
     return end

@@ -8,13 +8,13 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 
 
 class KernelConnection(NamedTuple):
     """One side of a connection. `has_queued_data` means that it is not accepted yet, and its client has sent data."""
 
-    end: End
+    end: SocketRecord
     transport: str
     has_queued_data: bool
 

@@ -1,8 +1,8 @@
 """Decides whether a TCP port that a client has bound is still in use, where the kernel cannot.
 
-connect() may replace the socket that holds the port. The port then stays reserved by the worker's record of the
-connection (`End`), whose `binding` says how it may be shared. A connection that stays in the program's namespace gets
-a hidden SO_REUSEADDR, so that its port can be bound again while it is in TIME_WAIT or belongs to a closed listener.
+connect() may replace the socket that holds the port. The port then stays reserved by the `SocketRecord`, whose
+`binding` says how it may be shared. A connection that stays in the program's namespace gets a hidden SO_REUSEADDR, so
+that its port can be bound again while it is in TIME_WAIT or belongs to a closed listener.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ from appswitch.table.connections.ends import (
     TCP,
     UNIX,
     WILDCARD,
-    End,
-    Ends,
+    SocketRecord,
+    SocketRecords,
 )
 from appswitch.trap.inspection import socket_holders
 from appswitch.trap.program import TrappedProgram
@@ -38,7 +38,7 @@ Name = tuple[bytes, int]
 
 
 def binding_of(sock: View, address: bytes) -> int:
-    """Return the `End.binding` of a socket that is bound to this address."""
+    """Return the `SocketRecord.binding` of a socket that is bound to this address."""
     return (
         BOUND
         | (WILDCARD if is_any(address) else 0)
@@ -48,7 +48,7 @@ def binding_of(sock: View, address: bytes) -> int:
 
 
 def allow_rebinding(sock: View) -> int:
-    """Set SO_REUSEADDR on a connection. Returns HIDDEN_REUSE for its `End.binding`, or 0 if the program has set it."""
+    """Set SO_REUSEADDR on a connection. Returns HIDDEN_REUSE for its `binding`, or 0 if the program has set it."""
     if sock.getsockopt(SOL_SOCKET, SO_REUSEADDR):
         return 0
     sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
@@ -84,7 +84,7 @@ def is_held_by_connections(program: TrappedProgram, sock: View, name: Name) -> b
     return bound.isdisjoint(inode for inode, _ in sockets)
 
 
-def unbound_name(end: End) -> Name:
+def unbound_name(end: SocketRecord) -> Name:
     """Return the name that a socket has without its connection. A client keeps only an address that it has bound."""
     if end.server or (end.binding & BOUND and not end.binding & WILDCARD):
         return end.local
@@ -94,11 +94,11 @@ def unbound_name(end: End) -> Name:
 class _BoundClient(NamedTuple):
     """An end, and what narrows the search for its socket: a Unix socket's inode, a TCP socket's real port, or 0."""
 
-    end: End
+    end: SocketRecord
     hint: int
 
 
-def _hint(end: End, sock: _socket.socket | None) -> int:
+def _hint(end: SocketRecord, sock: _socket.socket | None) -> int:
     if end.kind == TCP:
         return end.local[1]
     if sock is not None and end.kind == UNIX:
@@ -109,14 +109,14 @@ def _hint(end: End, sock: _socket.socket | None) -> int:
 class BoundClients:
     """The ends of the clients that bound their port. `diag` is a sock_diag socket of the host's namespace."""
 
-    def __init__(self, ends: Ends, diag: socket.socket) -> None:
+    def __init__(self, ends: SocketRecords, diag: socket.socket) -> None:
         self._ends, self._diag = ends, diag
         #: By program and port. close() is not trapped, so an end stays until a conflict makes us look for its socket.
         self._by_program: dict[int, dict[int, list[_BoundClient]]] = {}
         for end in ends:
             self.add(end)
 
-    def add(self, end: End, sock: _socket.socket | None = None) -> None:
+    def add(self, end: SocketRecord, sock: _socket.socket | None = None) -> None:
         """Reserve the port of an end, if its socket was bound. With that `sock`, it is found faster later."""
         if end.binding & BOUND:
             ports, port = self._by_program.setdefault(end.program, {}), end.local[1]
@@ -130,7 +130,7 @@ class BoundClients:
         """Return whether a client keeps this socket from binding the address and port."""
         address, port = name
 
-        def conflicts(end: End) -> bool:
+        def conflicts(end: SocketRecord) -> bool:
             return not end.binding & binding_of(sock, address) & SHARES_PORT and overlaps(sock, address, end.local[0])
 
         return self._is_any_open(program, port, conflicts)
@@ -138,17 +138,21 @@ class BoundClients:
     def is_connected(self, program: TrappedProgram, source: bytes | None, port: int, peer: Name, cookie: int) -> bool:
         """Return whether another socket than `cookie` is connected to `peer` from this address (None: any) and port."""
 
-        def is_same(end: End) -> bool:
+        def is_same(end: SocketRecord) -> bool:
             return source in (None, end.local[0]) and end.peer == peer and not end.closed and end.cookie != cookie
 
         return self._is_any_open(program, port, is_same)
 
-    def _is_any_open(self, program: TrappedProgram, port: int, matches: Callable[[End], bool]) -> bool:
+    def _is_any_open(self, program: TrappedProgram, port: int, matches: Callable[[SocketRecord], bool]) -> bool:
         owners = (self._by_program[number] for number in program.members if number in self._by_program)
         return any(self._has_open(program, ports, port, matches) for ports in owners)
 
     def _has_open(
-        self, program: TrappedProgram, ports: dict[int, list[_BoundClient]], port: int, matches: Callable[[End], bool]
+        self,
+        program: TrappedProgram,
+        ports: dict[int, list[_BoundClient]],
+        port: int,
+        matches: Callable[[SocketRecord], bool],
     ) -> bool:
         clients = [each for each in ports.get(port, ()) if self._ends.get(each.end.cookie) is each.end]
         for client in [each for each in clients if each.hint and matches(each.end)]:

@@ -1,8 +1,8 @@
 """Keeps a server from seeing two open connections from one address and port.
 
 The programs of one name share their address, but each host chooses their source ports alone, and each program may bind
-any port. So accept() shows the later of two such clients under a substitute port. Its `End`, our record of the accepted
-socket, keeps the true port too, by which the two ends of a connection are matched.
+any port. So accept() shows the later of two such clients under a substitute port. The accepted socket's record keeps
+the true port too, by which the two ends of a connection are matched.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT
-from appswitch.table.connections.ends import INGRESS, TCP, End, Ends
+from appswitch.table.connections.ends import INGRESS, TCP, SocketRecord, SocketRecords
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 
 #: Servers such as NFS's trust a low port, so it is replaced by another one.
@@ -32,12 +32,12 @@ _LISTING_PERIOD = 10.0
 class PeerPorts:
     """Chooses the ports that servers see."""
 
-    def __init__(self, ends: Ends, accepted: AcceptedSockets) -> None:
+    def __init__(self, ends: SocketRecords, accepted: AcceptedSockets) -> None:
         self._ends = ends
         self._accepted = accepted
         self._next_listing_at = 0.0
 
-    def assign(self, end: End) -> None:
+    def assign(self, end: SocketRecord) -> None:
         """Register an accepted end, with a substitute port if its program has an open connection of the same names.
 
         The C core calls this only if it finds another end with those names. An outside client keeps its real port.
@@ -48,7 +48,7 @@ class PeerPorts:
             self._ends.set_substitute_port(end, self._free_port(end))
         by_names[end.names] = end.cookie
 
-    def _may_be_open(self, end: End) -> bool:
+    def _may_be_open(self, end: SocketRecord) -> bool:
         """Return whether an end's socket exists. That is assumed while there is no time left to ask the kernel."""
         if end.closed:
             return False
@@ -61,7 +61,7 @@ class PeerPorts:
             self._next_listing_at = max(self._next_listing_at, now - _LISTING_PERIOD) + pause
         return self._ends.get(end.cookie) is not None
 
-    def _forget_closed(self, like: End) -> None:
+    def _forget_closed(self, like: SocketRecord) -> None:
         """Remove at least the closed ends of the same program and kind as this one, because close() is not trapped."""
         if like.kind != TCP:
             self._ends.forget_closed()
@@ -71,7 +71,7 @@ class PeerPorts:
         accepted = {end.cookie for end in self._ends if end.server and end.kind == TCP and end.program == like.program}
         self._ends.forget(*accepted - live)
 
-    def _free_port(self, end: End) -> int:
+    def _free_port(self, end: SocketRecord) -> int:
         """Return a port from which the server has no connection of this client's address, or 0 if none is found."""
         address, true_port = end.peer
         for ports in (_PRIVILEGED_PORTS,) if true_port < _PRIVILEGED_PORTS.stop else _SUBSTITUTES:

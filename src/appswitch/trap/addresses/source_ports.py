@@ -12,7 +12,7 @@ from itertools import chain, filterfalse
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT
-from appswitch.table.connections.ends import Ends
+from appswitch.table.connections.ends import SocketRecords
 
 #: The source ports of one address, which are divided among the workers. If seven eighths of a worker's ports are taken,
 #: clients share ports, and servers see substitutes (`peer_ports`).
@@ -29,7 +29,7 @@ _MIN_FREE_SHARE = 1 / 8
 class SourcePorts:
     """Hands out each address's free ports in sequence (RFC 6056, 3.3). Workers use disjoint sets."""
 
-    def __init__(self, worker: int, workers: int, ends: Ends) -> None:
+    def __init__(self, worker: int, workers: int, ends: SocketRecords) -> None:
         self._ports = PORTS[worker::workers]
         self._ends = ends
         # 127.0.0.0/8 alone has more addresses than the limit.

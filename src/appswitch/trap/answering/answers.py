@@ -21,7 +21,7 @@ from appswitch.peer import handoff
 queued: Final[deque[Callable[[], object]]] = deque()
 
 
-def send_carrier(carrier: _socket.socket, server_fd: int, note: handoff.Note) -> None:
+def send_carrier(carrier: _socket.socket, server_fd: int, addresses: handoff.ConnectionAddresses) -> None:
     """Queue a connection at a listener. The carrier closes after this event, and so after our copies of the socket."""
-    handoff.send(carrier, server_fd, note)
+    handoff.send(carrier, server_fd, addresses)
     queued.appendleft(partial(os.close, carrier.detach()))

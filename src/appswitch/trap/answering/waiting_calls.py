@@ -93,7 +93,7 @@ class WaitingCall:
                 self._send(code)
 
     def _send(self, code: int) -> None:
-        self.program.fail(self.call, code)
+        self.program.answer(self.call, code)
 
     def resume(self, handler: Callable[[], object]) -> None:
         """Run `handler` if the call is still pending. It must answer the call, or park it again."""

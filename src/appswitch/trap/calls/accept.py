@@ -1,8 +1,7 @@
 """Handles a program's trapped accept(2) and accept4(2), in the worker process.
 
 A listener is really a Unix socket. Each entry in its queue is a *carrier*: a Unix connection that brings the server's
-socket (`server_fd`), and a `Note` with its virtual addresses. An `End` is our record of that socket once it is
-accepted. A *parked* call is one that is left blocked, to answer later.
+socket (`server_fd`), and its virtual addresses. A *parked* call is one that is left blocked, to answer later.
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from appswitch.linux.arch import NR
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import END_AT_CLOSE
-from appswitch.table.connections.ends import INGRESS, TCP, UNIX, End, Options
+from appswitch.table.connections.ends import INGRESS, TCP, UNIX, Options, SocketRecord
 from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.answering import answers, new_descriptors
@@ -94,7 +93,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
         release(sock)
 
 
-def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, Note] | None:
+def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, ConnectionAddresses] | None:
     """Dequeue the next connection. Returns our descriptor for it and its addresses, or None if the queue is empty."""
     while True:
         events = handoff.poll_now(sock.fileno())  # poll first, because the listener may be blocking
@@ -127,43 +126,53 @@ def _accept_with_timeout(sock: Borrowed) -> int:
         sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, saved_timeout)
 
 
-def deliver(worker: Worker, listener: Listener, server_fd: int, note: Note) -> None:
+def deliver(worker: Worker, listener: Listener, server_fd: int, addresses: ConnectionAddresses) -> None:
     """Pass a copy to a blocked accept(), or queue it. Raises BlockingIOError if full, or OSError if closed."""
     while (waiter := worker.listeners.accepting.next_waiter(listener)) is not None:
         copy = os.dup(server_fd)
-        if answer_waiter(worker, waiter, listener, copy, note):
+        if answer_waiter(worker, waiter, listener, copy, addresses):
             return
         os.close(copy)
-    answers.send_carrier(handoff.open_carrier(listener.row.listener), server_fd, note)
+    answers.send_carrier(handoff.open_carrier(listener.row.listener), server_fd, addresses)
 
 
-def deliver_established(worker: Worker, listener: Listener, server_fd: int, note: Note) -> None:
+def deliver_established(worker: Worker, listener: Listener, server_fd: int, addresses: ConnectionAddresses) -> None:
     """Like `deliver`, for a connection that is already established. It waits for queue space if necessary."""
     try:
-        deliver(worker, listener, server_fd, note)
+        deliver(worker, listener, server_fd, addresses)
     except BlockingIOError:
-        full_queue.put(worker, listener.row, server_fd, note)
+        full_queue.put(worker, listener.row, server_fd, addresses)
     except OSError:
         pass  # the listener has just closed, so the client sees the connection end immediately
 
 
-def answer_waiter(worker: Worker, waiter: WaitingCall, listener: Listener, server_fd: int, note: Note) -> bool:
+def answer_waiter(
+    worker: Worker, waiter: WaitingCall, listener: Listener, server_fd: int, addresses: ConnectionAddresses
+) -> bool:
     """Answer a parked accept() with the socket or an error. If it was cancelled, return False and close nothing."""
     with waiter:
-        return _answer_accept(worker, waiter.program, waiter.call, flags_of(waiter.call), listener, server_fd, note)
+        return _answer_accept(
+            worker, waiter.program, waiter.call, flags_of(waiter.call), listener, server_fd, addresses
+        )
 
 
 def _answer_accept(
-    worker: Worker, program: TrappedProgram, call: Call, flags: int, listener: Listener, server_fd: int, note: Note
+    worker: Worker,
+    program: TrappedProgram,
+    call: Call,
+    flags: int,
+    listener: Listener,
+    server_fd: int,
+    addresses: ConnectionAddresses,
 ) -> bool:
     """Answer any accept(), as `answer_waiter` describes. Its arguments `a1` and `a2` receive the client's address."""
-    client, server = (note.client, note.client_port), (note.server, note.server_port)
-    cookie, options = cookie_of(view(server_fd)), inherit(listener, server_fd, note.kind)
-    end = End(cookie, program.number, note.kind, listener.family, True, server, client, options=options)
-    if note.kind == TCP:
+    client, server = (addresses.client, addresses.client_port), (addresses.server, addresses.server_port)
+    cookie, options = cookie_of(view(server_fd)), inherit(listener, server_fd, addresses.kind)
+    end = SocketRecord(cookie, program.number, addresses.kind, listener.family, True, server, client, options=options)
+    if addresses.kind == TCP:
         end.binding = allow_rebinding(view(server_fd))
     worker.ends.add(end)
-    if note.kind == TCP:
+    if addresses.kind == TCP:
         worker.accepted.add(program, server_fd, cookie)
     worker.peer_ports.assign(end)
     if call.a1:
@@ -177,7 +186,7 @@ def _answer_accept(
         except (Failure, OSError) as error:
             worker.ends.forget(cookie)
             os.close(server_fd)
-            program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
+            program.answer(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
             return True
     if flags & socket.SOCK_NONBLOCK:
         fcntl.fcntl(server_fd, fcntl.F_SETFL, os.O_NONBLOCK)
@@ -189,8 +198,8 @@ def _answer_accept(
         fcntl.fcntl(server_fd, fcntl.F_SETFL, 0)  # the next accept() may want a blocking socket
         if error.errno in new_descriptors.CANCELLED:
             return False
-        program.fail(call, errno.EMFILE)
-        put_back(worker, listener, server_fd, note)
+        program.answer(call, errno.EMFILE)
+        put_back(worker, listener, server_fd, addresses)
         return True
     os.close(server_fd)
     worker.counters.add("accepted")
@@ -214,9 +223,9 @@ def inherit(listener: Listener, server_fd: int, kind: int) -> Options:
     return options
 
 
-def put_back(worker: Worker, listener: Listener, server_fd: int, note: Note) -> None:
+def put_back(worker: Worker, listener: Listener, server_fd: int, addresses: ConnectionAddresses) -> None:
     """Queue an undelivered connection again, and close `server_fd`. If the listener is gone, reset it."""
-    full_queue.put(worker, listener.row, server_fd, note)
+    full_queue.put(worker, listener.row, server_fd, addresses)
     os.close(server_fd)
 
 
@@ -227,7 +236,7 @@ def take_back(worker: Worker, listener: Listener, server_fd: int) -> None:
         return
     worker.ends.forget(end.cookie)
     fcntl.fcntl(server_fd, fcntl.F_SETFL, 0)
-    put_back(worker, listener, server_fd, Note(end.kind, *end.peer, *end.local))
+    put_back(worker, listener, server_fd, ConnectionAddresses(end.kind, *end.peer, *end.local))
 
 
 def wait(worker: Worker, listener: Listener, program: TrappedProgram, call: Call, fd: int) -> None:
@@ -265,18 +274,18 @@ def resume(worker: Worker, listener: Listener) -> None:
     worker.events.call_later(0, lambda: resume(worker, listener))
 
 
-def await_late_note(worker: Worker, carrier: int) -> None:
-    """Deliver a carrier's socket later, without blocking: the worker that sent it has not written its note yet."""
+def await_late_addresses(worker: Worker, carrier: int) -> None:
+    """Deliver a carrier's socket later, without blocking: the worker that sent it has not written its message yet."""
     path = worker.receiver.late_carriers[carrier] = view(carrier).getsockname()
 
-    def on_note(_: int) -> None:
+    def on_addresses(_: int) -> None:
         worker.events.unwatch(view(carrier), handle)
         del worker.receiver.late_carriers[carrier]
         if (dequeued := worker.receiver.receive(carrier)) is None:
             return
-        server_fd, note = dequeued
+        server_fd, addresses = dequeued
         if (listener := worker.listeners.at_path(path)) is not None:
-            deliver_established(worker, listener, server_fd, note)
+            deliver_established(worker, listener, server_fd, addresses)
         os.close(server_fd)
 
-    handle = worker.events.watch(carrier, on_note)
+    handle = worker.events.watch(carrier, on_addresses)

@@ -90,7 +90,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 reserved.when_free(program, port, call, lambda: worker.handle(bind, program, call))
                 return
         elif raw == given and _leaves_port_open(program, sock, raw):
-            program.fail(call, raw_bind(sock.fileno(), raw))
+            program.answer(call, raw_bind(sock.fileno(), raw))
             return
         if not _was_bound_earlier(worker, program, sock, cookie):
             is_left_over = port != 0 and _is_only_left_over(worker, program, call, sock, raw)

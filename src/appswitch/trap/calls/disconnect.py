@@ -4,10 +4,8 @@ The peer must get a reset, or it would take half a reply for a whole one. A TCP 
 one of the host, it is then in the same state as after a refused connect, and is never connected or bound again.
 
 A Unix socket resets its peer only when it is closed with unread data (`linger`), and shutdown() would look like a clean
-end. So the program gets another socket in its place. Threads that are reading or writing keep the old one open, and
-are therefore made to restart their calls, which then fail on the new one.
-
-An `End` is our record of a connected socket.
+end. So the program gets another socket in its place. Threads that are reading or writing keep the old one open, and are
+therefore made to restart their calls, which then fail on the new one.
 """
 
 from __future__ import annotations
@@ -23,7 +21,7 @@ from socket import AF_UNIX, SHUT_RD, SHUT_RDWR, SO_OOBINLINE, SO_REUSEADDR, SOCK
 from appswitch.linux.process import sleepers
 from appswitch.linux.syscalls import ptrace
 from appswitch.peer import handoff
-from appswitch.table.connections.ends import HIDDEN_REUSE, TCP, UNIX, End
+from appswitch.table.connections.ends import HIDDEN_REUSE, TCP, UNIX, SocketRecord
 from appswitch.trap.addresses import bound_ports
 from appswitch.trap.calls import linger
 from appswitch.trap.program import TrappedProgram, cookie_of, read_options
@@ -57,17 +55,17 @@ def disconnect(attempt: Attempt) -> None:
             _abort_unix_pair(attempt, end)
         if not code:
             mark_closed(worker, end)
-    attempt.program.fail(attempt.call, code)
+    attempt.program.answer(attempt.call, code)
 
 
-def mark_closed(worker: Worker, end: End) -> None:
+def mark_closed(worker: Worker, end: SocketRecord) -> None:
     """Record that the socket has no connection any more, and can be connected again."""
     end.closed = True
     end.local = bound_ports.unbound_name(end)
     worker.ends.persist_closed(end.cookie)
 
 
-def _abort_unix_pair(attempt: Attempt, end: End) -> None:
+def _abort_unix_pair(attempt: Attempt, end: SocketRecord) -> None:
     worker = attempt.worker
     program = attempt.program
     pid = program.group(attempt.thread)
@@ -82,7 +80,7 @@ def _abort_unix_pair(attempt: Attempt, end: End) -> None:
         _close_when_stopped(worker, program, old, end, interrupted, _FIRST_DELAY)
 
 
-def _replace_socket(attempt: Attempt, end: End) -> int:
+def _replace_socket(attempt: Attempt, end: SocketRecord) -> int:
     """Give the caller a socket that has been reset, as TCP's would be. Return its inode."""
     worker = attempt.worker
     new, peer = _socket.socketpair(AF_UNIX, SOCK_STREAM)
@@ -100,7 +98,7 @@ def _replace_socket(attempt: Attempt, end: End) -> int:
 
 
 def _close_when_stopped(
-    worker: Worker, program: TrappedProgram, old: _socket.socket, end: End, threads: list[int], delay: float
+    worker: Worker, program: TrappedProgram, old: _socket.socket, end: SocketRecord, threads: list[int], delay: float
 ) -> None:
     """Close the old socket with a reset, once the interrupted threads cannot read the trigger any more."""
     if remaining := [tid for tid in threads if not ptrace.release(tid)]:

@@ -21,7 +21,7 @@ from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.routing.results import (
     ByEngine,
 )
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import REMOTE, UNIX
 from appswitch.table.outside.dns_servers import is_outside_server
 from appswitch.trap import options
@@ -52,7 +52,7 @@ def to_relay(connect: Connect, destination: bytes) -> None:
             connect_locally(connect, options.AUTO, deliver, connect.note(UNIX, source, destination, DNS_PORT))
             return
         with connect.local_connection() as (theirs, complete):
-            deliver(theirs.fileno(), Note(REMOTE, *connect.end.local, *connect.end.peer))
+            deliver(theirs.fileno(), ConnectionAddresses(REMOTE, *connect.end.local, *connect.end.peer))
             complete()
 
 
@@ -84,7 +84,7 @@ def _delivery(program: TrappedProgram, destination: bytes) -> Iterator[unix.Deli
     """Yield a function that passes the server's socket of a DNS connection to the relay. Raises Failure."""
     text = json.dumps({"program": program.number, "server": unpack(destination)}).encode()
 
-    def deliver(server_fd: int, _: Note) -> None:
+    def deliver(server_fd: int, _: ConnectionAddresses) -> None:
         relay.sendmsg([text], [(SOL_SOCKET, socket.SCM_RIGHTS, server_fd.to_bytes(4, "little"))])
 
     with closing(_socket.socket(AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)) as relay:

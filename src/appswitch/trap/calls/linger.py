@@ -12,8 +12,6 @@ never returns it. If the program turns the option off again, the trigger is remo
 The trick has limits. A read that reaches the trigger discards it, so it holds only until the program next reads to the
 end of its input. A socket has room for only one out-of-band byte, and a second turns the first into ordinary data. With
 SO_OOBINLINE, the program would read the trigger.
-
-An `End` is a worker's record of a connected socket.
 """
 
 from __future__ import annotations
@@ -32,7 +30,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.states import UP
 from appswitch.peer import unix_reset
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.table.connections.ends import UNIX, End
+from appswitch.table.connections.ends import UNIX, SocketRecord
 from appswitch.trap import options
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.listeners import listener_options
@@ -90,7 +88,7 @@ def _require_tcp(worker: Worker, listener: Listener) -> None:
             listener.row = row
 
 
-def arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: End) -> None:
+def arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: SocketRecord) -> None:
     """Make the socket's close() reset its connection, by sending it the trigger from its peer's socket."""
     if unix_reset.urgent_byte(sock) or sock.getsockopt(SOL_SOCKET, SO_OOBINLINE):
         return  # an unread byte is there already, or the program would read ours as data

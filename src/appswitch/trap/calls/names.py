@@ -1,4 +1,4 @@
-"""Handles trapped getsockname(2) and getpeername(2): reports the virtual addresses in our record of a socket (`End`).
+"""Handles trapped getsockname(2) and getpeername(2): reports the virtual addresses in our record of a socket.
 
 A record can be lost, for example if a worker died while the disk was full. The kernel would then report the peer as
 127.0.0.1 or as a Unix socket, and servers trust both. So such a connection reports no peer.
@@ -18,7 +18,7 @@ from appswitch.model.address import is_v4, pack
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Peers
 from appswitch.peer.tcp import is_connecting
-from appswitch.table.connections.ends import BOUND, TCP, UNIX, End
+from appswitch.table.connections.ends import BOUND, TCP, UNIX, SocketRecord
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
@@ -97,7 +97,7 @@ def _is_connected(sock: Borrowed) -> bool:
     return True
 
 
-def end_or_blank(worker: Worker, program: TrappedProgram, sock: Borrowed) -> End | None:
+def end_or_blank(worker: Worker, program: TrappedProgram, sock: Borrowed) -> SocketRecord | None:
     """Like `Worker.end_of`, but return a closed end without addresses for a connection whose record is lost."""
     try:
         return worker.end_of(cookie_of(sock), sock) or _blank_end(worker.peers, program, sock)
@@ -107,7 +107,7 @@ def end_or_blank(worker: Worker, program: TrappedProgram, sock: Borrowed) -> End
         return end
 
 
-def _blank_end(peers: Peers, program: TrappedProgram, sock: Borrowed) -> End | None:
+def _blank_end(peers: Peers, program: TrappedProgram, sock: Borrowed) -> SocketRecord | None:
     """Return an end without addresses if the switch made this connection, and otherwise None."""
     if not _is_connected(sock) or sock.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) != socket.SOCK_STREAM:
         return None
@@ -119,4 +119,6 @@ def _blank_end(peers: Peers, program: TrappedProgram, sock: Borrowed) -> End | N
     else:
         return None
     unknown = pack("0.0.0.0" if family == socket.AF_INET else "::"), 0
-    return End(cookie_of(sock), program.number, kind, family, server=True, local=unknown, peer=unknown, closed=True)
+    return SocketRecord(
+        cookie_of(sock), program.number, kind, family, server=True, local=unknown, peer=unknown, closed=True
+    )

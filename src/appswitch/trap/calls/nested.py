@@ -172,7 +172,7 @@ def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed,
                 return
     lost_result = program.interruptions.take_connect(call)
     if lost_result is not None and code in (errno.EISCONN, errno.EALREADY):
-        program.fail(call, lost_result)
+        program.answer(call, lost_result)
     else:
         restarts.fail_connect(worker, program, call, cookie_of(sock), code)
 

@@ -21,7 +21,15 @@ from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
 from appswitch.peer.tcp import state_of
-from appswitch.table.connections.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, End, Options
+from appswitch.table.connections.ends import (
+    HIDDEN_REUSE,
+    HOST_NETWORK_KINDS,
+    INGRESS,
+    REMOTE,
+    UNIX,
+    Options,
+    SocketRecord,
+)
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.calls import dont_fragment, restarts
 from appswitch.trap.calls.connect import connect_to
@@ -371,7 +379,7 @@ def _prepare_get(worker: Worker, program: TrappedProgram, call: Call, level: int
         release(sock)
 
 
-def _emulated_connection(cookie: int, end: End) -> _Emulated:
+def _emulated_connection(cookie: int, end: SocketRecord) -> _Emulated:
     return _Emulated(family=end.family, listening=False, options=end.options, cookie=cookie)
 
 
@@ -381,13 +389,13 @@ def _emulated_listener(worker: Worker, cookie: int, sock: Borrowed) -> _Emulated
     return _Emulated(family=listener.family, listening=True, options=listener.options, cookie=cookie)
 
 
-def _deny_host_options(end: End, level: int, name: int) -> None:
+def _deny_host_options(end: SocketRecord, level: int, name: int) -> None:
     """Raise Failure if the socket belongs to the host's network, and the option would act on that."""
     if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
         raise Failure(errno.EPERM)
 
 
-def _is_hidden(end: End, level: int, name: int) -> bool:
+def _is_hidden(end: SocketRecord, level: int, name: int) -> bool:
     """Return whether the option would show a socket's real peer, or the real family of a socket of the host."""
     return (level, name) == _PEERNAME or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN)
 

@@ -1,7 +1,7 @@
 """Handles a connect(2) on a socket that has been connected before. It passes connect(AF_UNSPEC) to `disconnect`.
 
 Programs repeat a connect() to learn the result of a non-blocking one, or because a signal has interrupted it. Each gets
-the answer that TCP would give. An `End` is our record of a connected socket.
+the answer that TCP would give.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from socket import AF_INET, SOL_SOCKET
 from appswitch.linux.sockets.sockopt import SO_ERROR, TCP_CLOSE, TCP_SYN_SENT
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer.tcp import state_of
-from appswitch.table.connections.ends import TCP, UNIX, End
+from appswitch.table.connections.ends import TCP, UNIX, SocketRecord
 from appswitch.trap.addresses import bound_ports
 from appswitch.trap.calls import restarts
 from appswitch.trap.calls.disconnect import disconnect, mark_closed
@@ -35,7 +35,7 @@ def answer(attempt: Attempt, *, is_connect: bool) -> bool:
     if is_connect and end is not None and lost_result != errno.EINTR and full_queue.wait_again(attempt, end):
         return True
     if lost_result is not None and is_connect and was_started:
-        program.fail(call, lost_result)
+        program.answer(call, lost_result)
         return True
     if end is None and attempt.cookie in program.refused:
         program.refused.discard(attempt.cookie)
@@ -54,7 +54,7 @@ def _report_refusal(sock: Borrowed, family: int) -> None:
         raise Failure(code)
 
 
-def _connect_again(attempt: Attempt, end: End) -> bool:
+def _connect_again(attempt: Attempt, end: SocketRecord) -> bool:
     """Answer a connect() on a socket that an earlier one has connected. Return False if it can connect again."""
     worker = attempt.worker
     program = attempt.program
@@ -68,7 +68,9 @@ def _connect_again(attempt: Attempt, end: End) -> bool:
         return True
 
 
-def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
+def _answer_repeated_connect(
+    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: SocketRecord
+) -> bool:
     """Answer as TCP does: 0 once after EINPROGRESS, then EISCONN. Return False if the socket can connect again."""
     if end.kind == UNIX:
         if not end.in_progress:

@@ -53,9 +53,9 @@ def choose(
 
 def fail_connect(worker: Worker, program: TrappedProgram, call: Call, cookie: int, error: int) -> None:
     """Fail a connect() on a socket that has been connected before, unless it is the restart of that first call."""
-    fail = partial(program.fail, call, error)
+    fail = partial(program.answer, call, error)
     if error in _FIRST_CONNECT:
-        choose(worker, program, call, cookie, partial(program.fail, call, _FIRST_CONNECT[error]), fail)
+        choose(worker, program, call, cookie, partial(program.answer, call, _FIRST_CONNECT[error]), fail)
     else:
         fail()
 
@@ -74,7 +74,7 @@ def answer_repeated_bind(worker: Worker, program: TrappedProgram, call: Call, co
     if cookie in program.bound_unanswered or worker.pending_binds.is_started(cookie):
         succeed()
     else:
-        choose(worker, program, call, cookie, succeed, partial(program.fail, call, errno.EINVAL))
+        choose(worker, program, call, cookie, succeed, partial(program.answer, call, errno.EINVAL))
 
 
 def answer_bind(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> None:

@@ -33,7 +33,7 @@ from appswitch.trap.calls import dispatch, wait_reasons
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.signals import exit_requests
 from appswitch.trap.transports.attempt import Attempt, flow_of
-from appswitch.trap.transports.background import BackgroundConnect, unrouted_note
+from appswitch.trap.transports.background import BackgroundConnect, unrouted_addresses
 from appswitch.trap.worker import Handler, Worker
 
 #: Seconds between checks for a blocked signal, which does not interrupt a parked call.
@@ -80,11 +80,11 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     worker.table_waiters.forget(attempt.cookie, key)
     if port == DNS_PORT:  # the relay answers there, whether or not the service is up
         return False
-    connect = BackgroundConnect.install(attempt, unrouted_note(attempt, destination, port))
+    connect = BackgroundConnect.install(attempt, unrouted_addresses(attempt, destination, port))
     connect.prolong()
     in_background(connect, deadline)
     connect.promised = call.nr == NR.getsockopt  # SO_ERROR has no value for a connect in progress
-    program.fail(call, errno.EINPROGRESS)
+    program.answer(call, errno.EINPROGRESS)
     return True
 
 
@@ -147,7 +147,7 @@ def _park(attempt: Attempt, key: Key, deadline: float, retry: Handler) -> None:
         worker.table_waiters.forget(cookie, key)
         worker.counters.add("refused")
         attempt.record(_timed_out(worker, program, destination, attempt.flow(destination, port)))
-        program.fail(call, code)
+        program.answer(call, code)
 
     def check_signals() -> None:
         children = exit_requests.running_children(call.tid)  # an exit that has not interrupted it explains nothing

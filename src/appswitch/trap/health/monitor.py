@@ -15,7 +15,7 @@ from appswitch.model.options.health import COMMAND, REPORTED, Check, HealthState
 from appswitch.model.service import TCP
 from appswitch.model.serving.health_cut import CutSchedule, has_alternative
 from appswitch.model.states import STARTING, STOPPING, UNHEALTHY, UP
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.changes import Watcher
 from appswitch.trap.health.probes import CommandProbe, ConnectionProbe, ReportProbe
 from appswitch.trap.health.queues import QueueSampler
@@ -63,9 +63,11 @@ class HealthChecks:
         if self._runner >= 0:
             os.close(self._runner)
 
-    def cancel(self, note: Note) -> bool:
+    def cancel(self, addresses: ConnectionAddresses) -> bool:
         """Abandon the running check without a result if this is its connection, and return whether it is."""
-        if not (self._awaiting_result and isinstance(self._probe, ConnectionProbe) and self._probe.note == note):
+        if not (
+            self._awaiting_result and isinstance(self._probe, ConnectionProbe) and self._probe.addresses == addresses
+        ):
             return False
         self._probe.stop()
         self._schedule_next()
@@ -157,9 +159,9 @@ class HealthMonitor:
         if (checks := self._checks.pop(program.number, None)) is not None:
             checks.close()
 
-    def cancel_check(self, number: int, note: Note) -> bool:
+    def cancel_check(self, number: int, addresses: ConnectionAddresses) -> bool:
         """Abandon a program's running check if this is its connection, and return whether it is."""
-        return number in self._checks and self._checks[number].cancel(note)
+        return number in self._checks and self._checks[number].cancel(addresses)
 
     def _on_drain(self, _: int) -> None:
         """Update the published ports after a drain. A port is shut down while all of its instances are drained."""

@@ -139,7 +139,7 @@ class ReportProbe:
 class ConnectionProbe:
     """Connects to the program's listener directly, so no policy applies.
 
-    That is a Unix listener. A *carrier* connection to it brings the program's socket, and a `Note` with its addresses.
+    That is a Unix listener. A *carrier* connection to it brings the program's socket and its addresses.
 
     If the server refuses the program's name as Host, the same check asks again for `localhost`. Later checks keep to
     that, because servers log each refusal. They return to the name if `localhost` seems to be the wrong site.
@@ -155,7 +155,7 @@ class ConnectionProbe:
         self._uses_fallback = self._name_has_passed = False
         self._last_failure, self._client_errors = "", 0
         #: The addresses of the latest connection.
-        self.note: handoff.Note | None = None
+        self.addresses: handoff.ConnectionAddresses | None = None
 
     def start(self) -> None:
         failure, self._last_failure = self._last_failure, ""
@@ -186,15 +186,17 @@ class ConnectionProbe:
         kind, ours, theirs = self._pair(row)
         self._sockets.enter_context(ours)
         address = loopback_like(row.bound) if is_any(row.bound) else row.bound
-        note = handoff.Note(kind, address, self._worker.source_ports.next(address), address, row.port)
-        self.note = note
+        addresses = handoff.ConnectionAddresses(
+            kind, address, self._worker.source_ports.next(address), address, row.port
+        )
+        self.addresses = addresses
         with theirs:
             if self._check.kind == HTTP:
                 host = ACCEPTED_HOST if self._uses_fallback else self._program.identity.name_or_address
                 ours.send(http_request(self._check, host, row.port), _NONBLOCKING)
             else:
                 ours.shutdown(socket.SHUT_WR)
-            handoff.send(carrier, theirs.fileno(), note)
+            handoff.send(carrier, theirs.fileno(), addresses)
         carrier.shutdown(socket.SHUT_WR)
         # The carrier closes when the program's accept() takes it from the queue.
         self._watched, self._head, self._received = ours if self._check.kind == HTTP else carrier, b"", 0

@@ -1,9 +1,9 @@
 """Admits connections from other hosts at a listener's *real port*, the TCP port of this host that stands for it.
 
 Each starts with a header that has the client's identity, authenticated by a key of the cluster (`ring`). Only after the
-header is verified and policy allows it does the program get the socket, with a `Note` of its virtual addresses. Replays
-are detected by the listener's `windows` of counters, which start anew with each *epoch*, a random id in the header.
-A listener's `row` is its entry in the service table. Once it has closed, its connections go to its `successors`.
+header is verified and policy allows it does the program get the socket, with its virtual addresses. Replays are
+detected by the listener's `windows` of counters, which start anew with each *epoch*, a random id in the header. A
+listener's `row` is its entry in the service table. Once it has closed, its connections go to its `successors`.
 
 While a connection waits for space in the listener's queue, the real port does not accept. Further clients then wait in
 the kernel, and their headers are verified and judged by the policy when their turn comes.
@@ -40,7 +40,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer import singleton_mark
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import reset, socket_of
@@ -123,9 +123,9 @@ class Arrivals:
         self._known_hosts[address[0]] = None
         client = _client_of(header, listener)
         kind = INGRESS if client.outside else REMOTE
-        note = Note(kind, header.client, header.client_port, header.server, header.server_port)
+        addresses = ConnectionAddresses(kind, header.client, header.client_port, header.server, header.server_port)
         if listener.row.state == DOWN:
-            self.deliver(worker, listener, sock, note, header)
+            self.deliver(worker, listener, sock, addresses, header)
             return
         if listener.windows.full:
             worker.listeners.real_ports.renew_epoch(listener)
@@ -142,16 +142,21 @@ class Arrivals:
             _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for `ss`, and for routing rules by user
-        self.deliver(worker, listener, sock, note, header)
+        self.deliver(worker, listener, sock, addresses, header)
 
     def deliver(
-        self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note, header: Header | None = None
+        self,
+        worker: Worker,
+        listener: Listener,
+        sock: _socket.socket,
+        addresses: ConnectionAddresses,
+        header: Header | None = None,
     ) -> None:
         """Deliver an admitted connection. If the listener's queue is full, stop accepting until there is space.
 
         `header` is any header of the same client. It is None if a previous worker has admitted the connection.
         """
-        if (full := _try_deliver(worker, listener, sock, note, header)) is None:
+        if (full := _try_deliver(worker, listener, sock, addresses, header)) is None:
             return
         self._queued[listener.cookie] += 1
         listener.full_at = time.monotonic()
@@ -161,11 +166,11 @@ class Arrivals:
 
         def retry() -> None:
             try:
-                self.deliver(worker, listener, sock, note, header)
+                self.deliver(worker, listener, sock, addresses, header)
             finally:
                 self._end_wait(listener)
 
-        worker.backlog_waiters.hold(full, sock.fileno(), note, retry)
+        worker.backlog_waiters.hold(full, sock.fileno(), addresses, retry)
 
     def _prepare_for_crowd(self, acceptor: Acceptor) -> None:
         if acceptor in self._crowded:
@@ -233,12 +238,12 @@ def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version:
 
 
 def _try_deliver(
-    worker: Worker, listener: Listener, sock: _socket.socket, note: Note, header: Header | None
+    worker: Worker, listener: Listener, sock: _socket.socket, addresses: ConnectionAddresses, header: Header | None
 ) -> Service | None:
     """Deliver a connection, or pass it on if the listener is closed. If it must wait, return the row to wait for."""
     if listener.row.state != DOWN:
         try:
-            accept.deliver(worker, listener, sock.fileno(), note)
+            accept.deliver(worker, listener, sock.fileno(), addresses)
         except BlockingIOError:
             return listener.row
         except OSError:
@@ -247,7 +252,7 @@ def _try_deliver(
             worker.counters.add("arrived")
             sock.close()
             return None
-    return successors.pass_on(worker, listener, sock, note, header and _client_of(header, listener))
+    return successors.pass_on(worker, listener, sock, addresses, header and _client_of(header, listener))
 
 
 def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rule: str) -> None:

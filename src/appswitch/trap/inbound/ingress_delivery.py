@@ -1,6 +1,6 @@
 """Hands a connection that was accepted at a port of the host to one of a service's listeners, in any worker.
 
-A `row` describes a listener, and a `Note` has the virtual addresses that its program will see.
+A `row` describes a listener.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from appswitch.model.address import unpack
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer import handoff
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.answering import answers
 from appswitch.trap.calls import accept
 from appswitch.trap.transports.local_failover import offer
@@ -21,13 +21,17 @@ from appswitch.trap.worker import Worker
 
 
 def deliver(
-    worker: Worker, sock: _socket.socket, client: bytes, ordered: Sequence[Service], note_for: Callable[[Service], Note]
+    worker: Worker,
+    sock: _socket.socket,
+    client: bytes,
+    ordered: Sequence[Service],
+    addresses_for: Callable[[Service], ConnectionAddresses],
 ) -> list[Service] | None:
     """Offer the socket to the instances in order. If one takes it, close it here and return None.
 
     Otherwise return the instances whose queues are full. The others have closed their listeners.
     """
-    taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, note_for(row)))
+    taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, addresses_for(row)))
     if taken is None:
         return full
     worker.counters.add("exposed")
@@ -36,12 +40,12 @@ def deliver(
     return None
 
 
-def deliver_to(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
+def deliver_to(worker: Worker, row: Service, sock: _socket.socket, addresses: ConnectionAddresses) -> None:
     """Deliver to one instance. Raises BlockingIOError if its queue is full, and another OSError if it is closed."""
     if row.uid != os.geteuid():
         os.fchown(sock.fileno(), row.uid, -1)  # for `ss`, and for routing rules by user
     listener = worker.listeners.get(row.cookie)
     if listener is not None:
-        accept.deliver(worker, listener, sock.fileno(), note)
+        accept.deliver(worker, listener, sock.fileno(), addresses)
     else:  # another worker's listener: pass the socket over a Unix connection to it
-        answers.send_carrier(handoff.open_carrier(row.listener), sock.fileno(), note)
+        answers.send_carrier(handoff.open_carrier(row.listener), sock.fileno(), addresses)

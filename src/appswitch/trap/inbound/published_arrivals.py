@@ -6,7 +6,7 @@ client has no tags, so `--expose` is its permission unless a policy forbids it.
 A port listens only while one of its programs has a listener that takes connections. Otherwise it is shut down, but
 stays bound (`switch.published_ports`). When all accept queues are full, the worker stops accepting, so the kernel's
 queue fills as it would natively. While a container listens, its ports are also bound in the network namespace that its
-*engine* (Docker, Kubernetes) made. A `row` describes a listener, and a `Note` has a connection's virtual addresses.
+*engine* (Docker, Kubernetes) made. A `row` describes a listener.
 
 The socket inherits its listener's options, and getsockname() gives the program's virtual address. An IPv4 client of an
 IPv6 listener has an IPv4 socket, so IPPROTO_IPV6 options fail on it. A link-local client's scope is `as0`.
@@ -36,7 +36,7 @@ from appswitch.model.options.exposure import (
 )
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.listening import BACKLOG
 from appswitch.peer.tcp import reset, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
@@ -64,7 +64,7 @@ class PublishedPort:
     programs: set[int] = field(default_factory=set)
     #: A connection that was accepted while every queue was full, and an instance of this worker that may get it.
     held: AcceptedClient | None = None
-    held_for: tuple[Service, Note] | None = None
+    held_for: tuple[Service, ConnectionAddresses] | None = None
     #: The listeners that may get its connections, cached for one version of the service table.
     backends: list[Service] = field(default_factory=list)
     table_version: int = -1
@@ -112,7 +112,7 @@ class PublishedPorts:
                 if not published.programs:
                     self._close(worker, published)
 
-    def held(self) -> Iterator[tuple[int, Service, Note]]:
+    def held(self) -> Iterator[tuple[int, Service, ConnectionAddresses]]:
         """Yield the connections that wait for queue space."""
         for published in self._ports.values():
             if published.held and published.held_for:
@@ -239,15 +239,15 @@ class PublishedPorts:
             ordered = ordered or backends
         worker.balancer.count(ordered)
 
-        def note_for(row: Service) -> Note:
-            return Note(INGRESS, client, port, network.local_address(row, sock, client), row.port)
+        def addresses_for(row: Service) -> ConnectionAddresses:
+            return ConnectionAddresses(INGRESS, client, port, network.local_address(row, sock, client), row.port)
 
-        if (full := deliver(worker, sock, client, ordered, note_for)) is None:  # delivered
+        if (full := deliver(worker, sock, client, ordered, addresses_for)) is None:  # delivered
             return True
         if full:
             published.held = accepted
             ours = [row for row in full if worker.listeners.get(row.cookie)]
-            published.held_for = (ours[-1], note_for(ours[-1])) if ours else None
+            published.held_for = (ours[-1], addresses_for(ours[-1])) if ours else None
             self._unwatch(worker, published)
             worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_held(worker, published))
             return False

@@ -1,4 +1,4 @@
-"""Finds which of a worker's *ends* (records of connected sockets) may be open, so that the others can be freed.
+"""Finds which of a worker's recorded sockets may be open, so that the others can be freed.
 
 Sockets are identified by SO_COOKIE. Listing a namespace's TCP sockets makes the kernel walk its whole connection table,
 which takes milliseconds. So a sweep lists only the programs that have made many connections, and one other in rotation.
@@ -11,7 +11,7 @@ import socket
 from collections.abc import Mapping
 
 from appswitch.linux.sockets import sock_diag
-from appswitch.table.connections.ends import HOST_NETWORK_KINDS, TCP, UNIX, Ends
+from appswitch.table.connections.ends import HOST_NETWORK_KINDS, TCP, UNIX, SocketRecords
 from appswitch.table.store import Table
 from appswitch.trap import network
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
@@ -51,7 +51,7 @@ class LiveEnds:
         self._table, self._diag, self._programs, self._accepted = table, diag, programs, accepted
         self._sweep, self._engine_sweep = EndSweep(), EndSweep()
 
-    def cookies(self, ends: Ends) -> set[int]:
+    def cookies(self, ends: SocketRecords) -> set[int]:
         """Return the cookies of the ends that may still be open."""
         owners = {(end.kind, end.program) for end in ends}
         kinds = {kind for kind, _ in owners}
@@ -84,7 +84,7 @@ class LiveEnds:
             live |= sock_diag.tcp_cookies(self._diag) | self._in_engines(ends)
         return live
 
-    def _in_engines(self, ends: Ends) -> set[int]:
+    def _in_engines(self, ends: SocketRecords) -> set[int]:
         """Return the cookies of the ends that may be open in the namespaces that engines have made for containers."""
         by_program: dict[int, set[int]] = {}
         for end in ends:

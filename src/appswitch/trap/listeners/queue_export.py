@@ -19,21 +19,21 @@ from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import view
 from appswitch.peer import handoff
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.calls import accept
 from appswitch.trap.program import cookie_of, namespace_of
 from appswitch.trap.worker import Worker
 
 TIMEOUT = 10.0
 _BATCH = 64
-#: One queued connection on the wire: the server's program, and the Note with its addresses.
+#: One queued connection on the wire: the server's program, and its addresses.
 _ITEM = struct.Struct("=IB16sH16sHQ")
 #: A request: the most connections to take from a listener's queue, and whether to remove the closed ones.
 _REQUEST = struct.Struct("!I?")
 _DONE = b"."
 
 #: A descriptor of the server's socket, valid until the next item is read; the server's program; the virtual addresses.
-Queued = tuple[int, int, Note]
+Queued = tuple[int, int, ConnectionAddresses]
 
 
 def socket_name(worker: int) -> str:
@@ -63,8 +63,8 @@ def fetch(
                     return
                 if not data or len(data) != len(fds) * _ITEM.size:
                     raise OSError(errno.EPROTO, "the worker's answer is incomplete")
-                for fd, (program, *note) in zip(fds, _ITEM.iter_unpack(data), strict=True):
-                    yield fd, program, Note(*note)
+                for fd, (program, *addresses) in zip(fds, _ITEM.iter_unpack(data), strict=True):
+                    yield fd, program, ConnectionAddresses(*addresses)
             finally:
                 for fd in fds:
                     os.close(fd)
@@ -77,7 +77,7 @@ class QueueExport:
     check's, which must not mistake this for the program's accept().
     """
 
-    def __init__(self, worker: Worker, cancel_check: Callable[[int, Note], bool]) -> None:
+    def __init__(self, worker: Worker, cancel_check: Callable[[int, ConnectionAddresses], bool]) -> None:
         self._worker = worker
         self._cancel_check = cancel_check
         self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
@@ -110,7 +110,7 @@ class QueueExport:
         try:
             if flags & socket.MSG_CTRUNC or len(data) != _REQUEST.size:
                 return
-            held = ((fd, row.program, note) for fd, (row, note) in self._worker.backlog_waiters.held.items())
+            held = ((fd, row.program, addresses) for fd, (row, addresses) in self._worker.backlog_waiters.held.items())
             with closing(self._rotate(fds[0], *_REQUEST.unpack(data)) if fds else held) as items:
                 while _send_batch(client, items):
                     pass
@@ -129,18 +129,18 @@ class QueueExport:
                 _require_spare_descriptors()
                 if (taken := accept.dequeue(worker, sock)) is None:
                     return
-                server_fd, note = taken
-                is_check = self._cancel_check(listener.program, note)
+                server_fd, addresses = taken
+                is_check = self._cancel_check(listener.program, addresses)
                 is_removed = is_check or (prune and handoff.poll_now(server_fd) & select.POLLHUP)
                 try:
                     if not is_check:
-                        yield server_fd, listener.program, note
+                        yield server_fd, listener.program, addresses
                 finally:
                     if is_removed:
                         os.close(server_fd)
                         worker.backlog_waiters.wake_one(listener.cookie)
                     else:
-                        accept.put_back(worker, listener, server_fd, note)
+                        accept.put_back(worker, listener, server_fd, addresses)
 
 
 def _require_spare_descriptors() -> None:
@@ -154,9 +154,9 @@ def _send_batch(client: socket.socket, items: Iterator[Queued]) -> bool:
     """Send the next batch of connections. Returns False if there were none."""
     data, copies = [], []
     try:
-        for fd, program, note in islice(items, _BATCH):
+        for fd, program, addresses in islice(items, _BATCH):
             copies.append(os.dup(fd))
-            data.append(_ITEM.pack(program, *note))
+            data.append(_ITEM.pack(program, *addresses))
         if copies:
             socket.send_fds(client, data, copies)
         return bool(copies)

@@ -18,7 +18,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.routing.cluster_ip import Translation
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.other_hosts.background import Background
@@ -45,7 +45,7 @@ class CorePlaceholder:
     reach: Reach
     rows: Sequence[Service]
     translation: Translation | None
-    end: End
+    end: SocketRecord
     inode: int
     port: int
     real: int

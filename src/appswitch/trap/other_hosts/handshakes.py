@@ -21,7 +21,7 @@ from appswitch.model.routing.cluster_ip import Translation
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.decisions import EgressPlan
 from appswitch.trap.events import NOBODY, Events
@@ -47,7 +47,7 @@ class Handshake:
     reach: Reach | EgressPlan
     rows: Sequence[Service]
     translation: Translation | None  # set if `reach` is the decision for an endpoint of a ClusterIP
-    end: End
+    end: SocketRecord
     inode: int
     timestamp: int
     started: float

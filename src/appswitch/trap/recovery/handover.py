@@ -16,7 +16,7 @@ from typing import Any
 
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 from appswitch.linux.sockets.view import view
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import UNIX
@@ -31,15 +31,15 @@ from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 #: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for the
-#: peer host's identity header, queue space, or the `Note` with its virtual addresses. Upgrades must keep this format.
+#: peer host's identity header, queue space, or its virtual addresses. Upgrades must keep this format.
 _HEADER = "header"
 _QUEUE_SPACE = "room"
-_NOTE = "note"
+_ADDRESSES = "note"
 #: A client that an extension has accepted, as at a port of `--open`, waits for a route, and has no listener yet.
 _ROUTE = "route"
 #: The same for a client about which the extension has saved details.
 _ROUTE_WITH_DETAILS = "route-details"
-#: A local connection waits for space at any worker's listener. Its details are the listener's row and the `Note`. If
+#: A local connection waits for space at any worker's listener. Its details are the listener's row and the addresses. If
 #: the client is still connecting, its socket's cookie and the arguments of its `SocketFinder` follow.
 _LOCAL = "local"
 _PREFIX = "undelivered-"
@@ -81,32 +81,32 @@ def _undelivered(
     listeners = worker.listeners
     for inbound in arrivals.headerless():
         yield listeners.get(inbound.group), inbound.sock.fileno(), [_HEADER, inbound.received.hex()]
-    held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
-    for fd, row, note in [*held, *published.held()]:
-        if note.kind != UNIX:
-            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *encode_note(note)]
+    held = [(fd, row, addresses) for fd, (row, addresses) in worker.backlog_waiters.held.items()]
+    for fd, row, addresses in [*held, *published.held()]:
+        if addresses.kind != UNIX:
+            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *encode_addresses(addresses)]
     for fd, path in worker.receiver.late_carriers.items():
-        yield listeners.at_path(path), fd, [_NOTE]
+        yield listeners.at_path(path), fd, [_ADDRESSES]
 
 
 def _local(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
     """Yield (program, descriptor, details) for each Unix pair, and each connection for another worker's listener."""
     connects = (each for each in worker.connecting.values() if isinstance(each, full_queue.QueuedConnect))
     connecting = {connect.theirs.fileno(): connect for connect in connects}
-    for fd, (row, note) in worker.backlog_waiters.held.items():
-        details = [encode_service(row).hex(), encode_note(note)]
+    for fd, (row, addresses) in worker.backlog_waiters.held.items():
+        details = [encode_service(row).hex(), encode_addresses(addresses)]
         if (connect := connecting.get(fd)) is not None:
             yield connect.end.program, fd, [*details, connect.end.cookie, connect.finder.arguments()]
-        elif worker.programs and (note.kind == UNIX or worker.listeners.get(row.cookie) is None):
+        elif worker.programs and (addresses.kind == UNIX or worker.listeners.get(row.cookie) is None):
             yield min(worker.programs), fd, details  # any of this worker's programs leads to its successor
 
 
-def encode_note(note: Note) -> list[Any]:
-    return [value.hex() if isinstance(value, bytes) else value for value in note]
+def encode_addresses(addresses: ConnectionAddresses) -> list[Any]:
+    return [value.hex() if isinstance(value, bytes) else value for value in addresses]
 
 
-def decode_note(fields: list[Any]) -> Note:
-    return Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in fields)
+def decode_addresses(fields: list[Any]) -> ConnectionAddresses:
+    return ConnectionAddresses._make(bytes.fromhex(value) if isinstance(value, str) else value for value in fields)
 
 
 def take(supervisor: SupervisorLink, stored: dict[str, list[int]]) -> list[tuple[int, bytes]]:
@@ -131,10 +131,10 @@ def resume(worker: Worker, arrivals: Arrivals, extensions: Sequence[WorkerExtens
         _resume_local(worker, fd, *details[1:])
     elif listener is None:
         reset(socket_of(fd))
-    elif details[0] == _NOTE:
-        accept.await_late_note(worker, fd)
+    elif details[0] == _ADDRESSES:
+        accept.await_late_addresses(worker, fd)
     elif details[0] == _QUEUE_SPACE:
-        arrivals.deliver(worker, listener, socket_of(fd), decode_note(details[1:]))
+        arrivals.deliver(worker, listener, socket_of(fd), decode_addresses(details[1:]))
     else:
         try:
             address = view(fd).getpeername()[:2]
@@ -148,11 +148,11 @@ def _resume_local(
     worker: Worker, fd: int, encoded_row: str, fields: list[Any], cookie: int = 0, finder: Sequence[Any] = ()
 ) -> None:
     row = read_service(bytes.fromhex(encoded_row))
-    note = decode_note(fields)
+    addresses = decode_addresses(fields)
     if (end := worker.ends.get(cookie)) is not None:
         theirs = socket.socket(fileno=fd)
-        full_queue.QueuedConnect(worker, row, note, end, theirs, SocketFinder(*finder), lambda row, code: None)
+        full_queue.QueuedConnect(worker, row, addresses, end, theirs, SocketFinder(*finder), lambda row, code: None)
         return
     if not cookie:
-        full_queue.put(worker, row, fd, note)
+        full_queue.put(worker, row, fd, addresses)
     os.close(fd)

@@ -1,4 +1,4 @@
-"""Passes a program's socket records (`End`) and unanswered calls, in a memfd, to a worker in another run directory.
+"""Passes a program's socket records and unanswered calls, in a memfd, to a worker in another run directory.
 
 That happens when the switch goes down while programs keep running, and again when the next switch adopts them.
 """
@@ -9,7 +9,7 @@ import json
 import os
 from typing import Any
 
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 
 
 def key_of(program: int) -> str:
@@ -17,7 +17,7 @@ def key_of(program: int) -> str:
     return f"inherited-{program}"
 
 
-def encode(end: End) -> list[Any]:
+def encode(end: SocketRecord) -> list[Any]:
     names = [(address.hex(), port) for address, port in (end.local, end.peer)]
     options = [(*key, value.hex()) for key, value in end.options.items()]
     later_fields = [options, end.binding, end.leads_outside, end.substitute_port]
@@ -32,7 +32,7 @@ def write(ends: list[list[Any]], threads: list[int], touched: list[list[int]]) -
     return fd
 
 
-def read(fd: int) -> tuple[list[End], list[int], list[list[int]]]:
+def read(fd: int) -> tuple[list[SocketRecord], list[int], list[list[int]]]:
     """Return the ends, threads and touched options in a file from `write`, and close it."""
     with open(fd, encoding="ascii") as file:
         file.seek(0)
@@ -41,7 +41,9 @@ def read(fd: int) -> tuple[list[End], list[int], list[list[int]]]:
     ends = []
     for cookie, program, kind, family, server, names, closed, *rest in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
-        ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
+        ends.append(
+            SocketRecord(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed)
+        )
         options, ends[-1].binding = rest[:2] or ((), 0)  # releases up to 0.3.0 pass neither
         ends[-1].leads_outside, ends[-1].substitute_port = rest[2:] or (False, 0)  # nor those up to 0.6.0 these
         for level, name, value in options:

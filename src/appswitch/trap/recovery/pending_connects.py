@@ -1,6 +1,6 @@
 """Restarts the connects that an earlier worker left in the background.
 
-The program of each holds a *placeholder*, a socket that stays in SYN_SENT. An `End` is the worker's record of it.
+The program of each holds a *placeholder*, a socket that stays in SYN_SENT.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import closing, suppress
 from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import placeholder, sock_diag
 from appswitch.model.address import pack
-from appswitch.table.connections.ends import BOUND, REMOTE, End
+from appswitch.table.connections.ends import BOUND, REMOTE, SocketRecord
 from appswitch.trap.addresses.bound_ports import unbound_name
 from appswitch.trap.calls import dispatch, wait_for
 from appswitch.trap.inspection.socket_finder import SocketFinder
@@ -47,7 +47,9 @@ def recover(worker: Worker, program: TrappedProgram, placeholders: Mapping[int, 
                     _recover(worker, program, end, finder, sock)
 
 
-def _recover(worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, sock: _socket.socket) -> None:
+def _recover(
+    worker: Worker, program: TrappedProgram, end: SocketRecord, finder: SocketFinder, sock: _socket.socket
+) -> None:
     end.in_progress = False
     end.options = read_options(sock, [*end.options, *_COMMON_OPTIONS])
     try:

@@ -1,7 +1,6 @@
 """Saves a worker's state when it exits, and restores each program's state in the worker that replaces it.
 
-An *end* is the record of one connected socket. A *placeholder* is a socket that stays in SYN_SENT while the worker
-connects another.
+A *placeholder* is a socket that stays in SYN_SENT while the worker connects another.
 
 If the disk of the run directory is full, listen() may give ENOBUFS. If a worker dies meanwhile, getpeername() may
 afterwards fail, or give a host's real address.

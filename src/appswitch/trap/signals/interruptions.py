@@ -45,7 +45,7 @@ class TakenError(NamedTuple):
 class Interruptions:
     """The results that a program's threads may ask for again. The dictionaries are keyed by thread."""
 
-    __slots__ = ("_period", "connects", "errors", "expected_until", "on_note", "repeated", "restarts")
+    __slots__ = ("_period", "connects", "errors", "expected_until", "on_addresses", "repeated", "restarts")
 
     def __init__(self) -> None:
         self.connects = BoundedDict[int, LostConnect](MAX_THREADS)
@@ -54,7 +54,7 @@ class Interruptions:
         self.repeated = BoundedDict[int, tuple[int, int]](MAX_THREADS)
         #: The id of the last call that a signal tracer has announced as a restart.
         self.restarts = BoundedDict[int, int](MAX_THREADS)
-        self.on_note: Callable[[Call], None] = lambda call: None
+        self.on_addresses: Callable[[Call], None] = lambda call: None
         #: The monotonic time until which further interruptions are likely.
         self.expected_until = 0.0
         self._period = 0.0
@@ -62,7 +62,7 @@ class Interruptions:
     def note(self, call: Call, error: int = errno.ENOENT) -> None:
         """Record that a call was gone when it should get this errno, or 0. The default stands for no result."""
         self.expect_more()
-        self.on_note(call)
+        self.on_addresses(call)
         if call.nr == NR.connect and error not in _NOT_REPEATED:
             self.connects[call.tid] = LostConnect(call.a0, error)
 

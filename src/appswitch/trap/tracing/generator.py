@@ -23,7 +23,7 @@ from appswitch.model.identity import vip_behind
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
 from appswitch.model.telemetry.flow import ENDED, NO_OWNER
-from appswitch.table.connections.ends import EGRESS, KINDS, REMOTE, End
+from appswitch.table.connections.ends import EGRESS, KINDS, REMOTE, SocketRecord
 from appswitch.trap.calls import dns_connects
 from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
@@ -34,7 +34,7 @@ from appswitch.trap.worker import Worker
 #: Seconds between checks for interrupted calls, which the kernel does not report.
 _CHECK_INTERVAL = 1.0
 _MAX_VALUE_SIZE = 64
-#: How many of the worker's newest socket records (`End`) are searched for a connection's server.
+#: How many of the worker's newest socket records are searched for a connection's server.
 _MAX_ENDS_SEARCHED = 64
 _REFUSALS = {errno.ECONNREFUSED: "nothing listens there", errno.EHOSTUNREACH: "no program has this virtual IP"}
 #: Errors of connect() that do not come from the routing decision.
@@ -58,7 +58,7 @@ class _OpenCall:
     started_at: float
     given: bytes
     written: bytes = b""
-    accepted: End | None = None
+    accepted: SocketRecord | None = None
 
 
 class TracingGenerator:
@@ -123,7 +123,7 @@ class TracingGenerator:
         entry = self._open.get(call.tid)
         return entry if entry is not None and entry.call.id == call.id else None
 
-    def _line(self, call: Call, result: str, code: int | None, accepted: End | None = None) -> str | None:
+    def _line(self, call: Call, result: str, code: int | None, accepted: SocketRecord | None = None) -> str | None:
         """Format the line for a call that is about to be answered. `code` is None if the kernel will execute it."""
         if (entry := self._lookup(call)) is None:
             return None
@@ -216,7 +216,7 @@ class TracingGenerator:
             return f"{kind} to {self._label(*address)}"
         return ""
 
-    def _accepting_program(self, end: End) -> int:
+    def _accepting_program(self, end: SocketRecord) -> int:
         """Return the number of the program that accepted this connection, or 0 if none of this worker's has yet."""
         for other in self._worker.ends.latest(_MAX_ENDS_SEARCHED):
             if other.server and other.peer == end.local and other.local == end.peer:

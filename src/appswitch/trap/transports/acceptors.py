@@ -4,7 +4,7 @@ A namespace starts with one acceptor for each address family. All connections to
 ports, whereas natively each server has its own. So when half of the range is taken, or no port is left, the program
 moves on to the acceptors of the next *index*, which are created on demand.
 
-The functions return a `Connection`. A `Note` has the virtual addresses that both sides will see.
+The functions return a `Connection`.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from appswitch.linux.sockets.sockopt import IP_MINTTL, LOOPBACK_INDEX, SO_BINDTO
 from appswitch.linux.sockets.view import View
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack
 from appswitch.peer import handoff, tcp
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.addresses import port_range
 from appswitch.trap.addresses.link_local import interface_of
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
@@ -83,9 +83,9 @@ def _name(key: Key) -> tuple[str, int]:
     return f"127.0.{index}.1" if family == AF_INET else f"::ffff:127.0.{index}.2", ACCEPTOR_PORT
 
 
-def connect(attempt: Attempt, note: Note) -> Connection:
+def connect(attempt: Attempt, addresses: ConnectionAddresses) -> Connection:
     """Connect the caller's socket to an acceptor of the server's address family. Raises Failure."""
-    key, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual, 0)
+    key, address = acceptor_for(attempt.family, is_v4(addresses.server), attempt.dual, 0)
     if (acceptor := attempt.program.acceptors.get(key)) is None:
         raise Failure(errno.EADDRNOTAVAIL)
     interface = interface_of(attempt.program, attempt.sock)
@@ -94,7 +94,7 @@ def connect(attempt: Attempt, note: Note) -> Connection:
     if interface > LOOPBACK_INDEX:  # the acceptor is not behind that interface
         attempt.sock.setsockopt(SOL_SOCKET, SO_BINDTOIFINDEX, 0)
     if not attempt.bound_port:
-        return _connect_from_any_port(attempt, note)
+        return _connect_from_any_port(attempt, addresses)
     try:
         return _connect_to(attempt, acceptor, address)
     except Failure as failure:
@@ -115,11 +115,11 @@ def is_acceptor_connection(sock: View) -> bool:
     return sock.getsockopt(IPPROTO_IP, IP_MINTTL) == _MARK
 
 
-def _connect_from_any_port(attempt: Attempt, note: Note) -> Connection:
+def _connect_from_any_port(attempt: Attempt, addresses: ConnectionAddresses) -> Connection:
     """Connect to the acceptor in use, or to the next one for which the kernel finds a source port."""
     program = attempt.program
     for _ in range(MAX_ACCEPTORS):
-        key, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual, program.acceptor_index)
+        key, address = acceptor_for(attempt.family, is_v4(addresses.server), attempt.dual, program.acceptor_index)
         try:
             connection = _connect_to(attempt, program.acceptors.get(key) or _add_acceptor(program, key), address)
         except Failure as failure:

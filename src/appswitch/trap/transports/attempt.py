@@ -1,7 +1,7 @@
 """One trapped connect() in progress: the caller's socket, and the operations that replace it with another.
 
-An `End` is the worker's record of a connected socket, and a `Note` has a connection's virtual addresses. A socket is
-*native* if it belongs to the program's own network namespace, and is not one that the worker has put in its place.
+A socket is *native* if it belongs to the program's own network namespace, and is not one that the worker has put in its
+place.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from appswitch.model.routing.cluster_ip import Address, Choice
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import Flow
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table import redirects
-from appswitch.table.connections.ends import BOUND, SHARES_PORT, TCP, UNIX, End, Options
+from appswitch.table.connections.ends import BOUND, SHARES_PORT, TCP, UNIX, Options, SocketRecord
 from appswitch.trap.addresses import bound_ports
 from appswitch.trap.inspection.epolls import Reading, release_items
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -75,9 +75,9 @@ class Attempt:
         self._owns = True
         self.number = as_int(call.a0)
         self.cookie = self.family = self.server_program = 0
-        self.bound_address, self.bound_port, self.binding = ANY, 0, 0  # `binding` is as in `End`
+        self.bound_address, self.bound_port, self.binding = ANY, 0, 0  # `binding` is as in `SocketRecord`
         self.scope = 0  # the scope id of a link-local destination
-        self.previous_end: End | None = None  # set if an earlier connect() installed this socket
+        self.previous_end: SocketRecord | None = None  # set if an earlier connect() installed this socket
         self.dual = False  # whether the server listens on IPv6 and also accepts IPv4
         self.window: bytes | None = None  # the SO_RCVBUF of the server's listener, if it has set one
         #: The socket on which the worker's C fast path has started a remote connect, and the unsent rest of the header.
@@ -150,14 +150,16 @@ class Attempt:
         """Return the user and groups of the thread that connects. Raises OSError."""
         return credentials.of_thread(self.call.tid)
 
-    def note_for(self, reach: Reach, port: int) -> Note:
+    def addresses_for(self, reach: Reach, port: int) -> ConnectionAddresses:
         """Return the addresses of a connection to this service. Raises Failure."""
         return self.note(UNIX, self.bound_source(reach.destination) or reach.source, reach.destination, port)
 
-    def note(self, kind: int, source: bytes, destination: bytes, port: int) -> Note:
+    def note(self, kind: int, source: bytes, destination: bytes, port: int) -> ConnectionAddresses:
         """Return the addresses that both sides will see, with the bound port or else a virtual one. Raises Failure."""
         self.check_unique(source, destination, port)
-        return Note(kind, source, self.bound_port or self.worker.source_ports.next(source), destination, port)
+        return ConnectionAddresses(
+            kind, source, self.bound_port or self.worker.source_ports.next(source), destination, port
+        )
 
     def check_unique(self, source: bytes | None, destination: bytes, port: int) -> None:
         """Raise Failure(EADDRNOTAVAIL) if another socket that shares the bound port has this very connection.
@@ -205,22 +207,22 @@ class Attempt:
         self,
         cookie: int,
         kind: int,
-        note: Note,
+        addresses: ConnectionAddresses,
         options: Options,
         *,
         in_progress: bool,
         connected: bool = True,
         sock: _socket.socket | None = None,
-    ) -> End:
+    ) -> SocketRecord:
         """Record the client's socket. Unless `connected`, a restarted worker will treat it as closed."""
-        end = End(
+        end = SocketRecord(
             cookie,
             self.program.number,
             kind,
             self.family,
             False,  # not the server's side
-            (note.client, note.client_port),
-            self.cluster_ip or (note.server, note.server_port),
+            (addresses.client, addresses.client_port),
+            self.cluster_ip or (addresses.server, addresses.server_port),
             in_progress,
             options=options,
             to=self.server_program,

@@ -6,8 +6,7 @@
 
 A descriptor can be replaced only during a trapped call. A blocking connect() is one, and so are the two ways to ask for
 the result of a non-blocking one: getsockopt(SO_ERROR), and another connect(). A non-blocking connect() can also be
-*held* for a moment, so that a program which never asks gets the real socket in that very call. An `End` is the worker's
-record of the program's socket, and a `Note` has the connection's virtual addresses.
+*held* for a moment, so that a program which never asks gets the real socket in that very call.
 
 Only the process that asks could get the real socket. So the data is also copied if the program has forked meanwhile.
 
@@ -42,8 +41,8 @@ from appswitch.linux.sockets import placeholder
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.routing.resolve import source_address, vip_and_destination
 from appswitch.peer import handoff, tcp
-from appswitch.peer.handoff import Note
-from appswitch.table.connections.ends import REMOTE, End
+from appswitch.peer.handoff import ConnectionAddresses
+from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
@@ -86,7 +85,13 @@ class BackgroundConnect(DetachedConnect):
     """One background connect. It owns `peer`, the worker's side of the placeholder. `port` is the placeholder's."""
 
     def __init__(
-        self, worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, port: int, peer: _socket.socket
+        self,
+        worker: Worker,
+        program: TrappedProgram,
+        end: SocketRecord,
+        finder: SocketFinder,
+        port: int,
+        peer: _socket.socket,
     ) -> None:
         super().__init__(worker, program, end, clock.now())
         self.state = BackgroundState.PENDING
@@ -108,19 +113,19 @@ class BackgroundConnect(DetachedConnect):
         worker.background[end.cookie] = self
 
     @classmethod
-    def begin(cls, attempt: Attempt, note: Note) -> BackgroundConnect:
+    def begin(cls, attempt: Attempt, addresses: ConnectionAddresses) -> BackgroundConnect:
         """Install a placeholder in the caller of connect(), and answer EINPROGRESS or park the call."""
         deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
-        self = cls.install(attempt, note)
+        self = cls.install(attempt, addresses)
         if attempt.open_flags() & os.O_NONBLOCK:
             self.promised = attempt.call.nr == NR.getsockopt
-            attempt.program.fail(attempt.call, errno.EINPROGRESS)
+            attempt.program.answer(attempt.call, errno.EINPROGRESS)
         else:
             self._park(attempt.program, attempt.call, deadline)
         return self
 
     @classmethod
-    def install(cls, attempt: Attempt, note: Note) -> BackgroundConnect:
+    def install(cls, attempt: Attempt, addresses: ConnectionAddresses) -> BackgroundConnect:
         """Install a placeholder in the caller, and leave the call unanswered."""
         worker, program, call = attempt.worker, attempt.program, attempt.call
         called_by = attempt.caller() if program.container is not None else None
@@ -133,7 +138,9 @@ class BackgroundConnect(DetachedConnect):
             placeholder.begin(sock, peer)
             if not nonblocking:
                 fcntl.fcntl(sock, fcntl.F_SETFL, 0)
-            end = attempt.register_end(cookie_of(sock), REMOTE, note._replace(kind=REMOTE), options, in_progress=False)
+            end = attempt.register_end(
+                cookie_of(sock), REMOTE, addresses._replace(kind=REMOTE), options, in_progress=False
+            )
             on_failure.callback(worker.ends.forget, end.cookie)
             finder = SocketFinder.of_call(program, call, sock)
             try:
@@ -289,7 +296,7 @@ class BackgroundConnect(DetachedConnect):
             raise Failure(code)
         return False
 
-    def _hand_over(self, attempt: Attempt, *, in_connect: bool = False) -> End | None:
+    def _hand_over(self, attempt: Attempt, *, in_connect: bool = False) -> SocketRecord | None:
         """Swap in the real socket and return its record, or None if too late."""
         real, old = self._real, self.end
         assert real is not None
@@ -310,7 +317,7 @@ class BackgroundConnect(DetachedConnect):
             confirm(real)
         self.worker.ends.forget(cookie_of(real))  # the program may have had it before the placeholder
         end = attempt.register_end(
-            cookie_of(real), self.kind, Note(self.kind, *old.local, *old.peer), {}, in_progress=False
+            cookie_of(real), self.kind, ConnectionAddresses(self.kind, *old.local, *old.peer), {}, in_progress=False
         )
         if old.leads_outside:
             self.worker.ends.mark_as_outside(end.cookie)
@@ -322,7 +329,7 @@ class BackgroundConnect(DetachedConnect):
         attempt.adopt(shared)
         return None
 
-    def finish_hand_over(self, program: TrappedProgram, call: Call, end: End) -> int:
+    def finish_hand_over(self, program: TrappedProgram, call: Call, end: SocketRecord) -> int:
         """Finish after the caller has received the real socket, whose record is `end`, and return -1.
 
         If another process has the placeholder too, give that back to the caller instead, and return a copy of it.
@@ -361,7 +368,7 @@ class BackgroundConnect(DetachedConnect):
             if self._held is not None and self._held.call is call:
                 if self.state is BackgroundState.READY:
                     self._hand_over(attempt)
-                program.fail(call, errno.EINPROGRESS)  # the program learns the outcome in its usual way
+                program.answer(call, errno.EINPROGRESS)  # the program learns the outcome in its usual way
             elif not self.connect_again(attempt):
                 if tcp.has_failed(attempt.sock) or tcp.is_connecting(attempt.sock):
                     raise Failure(errno.ECONNABORTED)
@@ -407,13 +414,13 @@ class BackgroundConnect(DetachedConnect):
 
 
 def detach(connect: Connect, destination: bytes, port: int, server: bytes = b"") -> DetachedConnect:
-    """Return the connect in the form that can wait, with the addresses of `unrouted_note`."""
+    """Return the connect in the form that can wait, with the addresses of `unrouted_addresses`."""
     if isinstance(connect, Attempt):
-        return BackgroundConnect.begin(connect, unrouted_note(connect, destination, port, server))
+        return BackgroundConnect.begin(connect, unrouted_addresses(connect, destination, port, server))
     return connect
 
 
-def unrouted_note(attempt: Attempt, destination: bytes, port: int, server: bytes = b"") -> Note:
+def unrouted_addresses(attempt: Attempt, destination: bytes, port: int, server: bytes = b"") -> ConnectionAddresses:
     """Return the addresses of a connect that must wait. `server` is the one that it may be redirected to, if any."""
     identity = attempt.program.identity
     _, visible = vip_and_destination(identity, destination)

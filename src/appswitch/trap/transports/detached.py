@@ -1,7 +1,4 @@
-"""A connect that continues without a trapped call. `background` and the kernel generator tell the program its outcome.
-
-An `End` has the addresses that the program sees, and a `Note` those that its server will see.
-"""
+"""A connect that continues without a trapped call. `background` and the kernel generator report its outcome."""
 
 from __future__ import annotations
 
@@ -20,8 +17,8 @@ from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import Flow
 from appswitch.peer import tcp
-from appswitch.peer.handoff import Note
-from appswitch.table.connections.ends import REMOTE, End
+from appswitch.peer.handoff import ConnectionAddresses
+from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.sockets import copy_to_remote, server_family
 from appswitch.trap.transports.attempt import bound_source, flow_of
@@ -39,7 +36,7 @@ class DetachedConnect(ABC):
     #: The transport that its flow shows in place of the real one, if any.
     flow_transport = ""
 
-    def __init__(self, worker: Worker, program: TrappedProgram, end: End, started_at: int) -> None:
+    def __init__(self, worker: Worker, program: TrappedProgram, end: SocketRecord, started_at: int) -> None:
         self.worker, self.program, self.end = worker, program, end
         self.started_at = started_at
         self.cookie = end.cookie
@@ -52,7 +49,7 @@ class DetachedConnect(ABC):
         self.next_endpoints: Iterator[Choice] = iter(())
         #: The fault that has delayed it, which its flow shows in place of the policy's rule.
         self.delay_rule = ""
-        #: The kind of the `End` that the connection will have.
+        #: The kind of the `SocketRecord` that the connection will have.
         self.kind = REMOTE
         #: Called if the program gives up first.
         self.abort: Callable[[], object] = lambda: None
@@ -68,12 +65,12 @@ class DetachedConnect(ABC):
     def flow(self, destination: bytes, port: int) -> Flow:
         return flow_of(self.worker, self.program, destination, port)
 
-    def note_for(self, reach: Reach, port: int) -> Note:
+    def addresses_for(self, reach: Reach, port: int) -> ConnectionAddresses:
         """Return the addresses of a connection to this service, and let the program see its source on that route."""
         if not self.is_established:
             source = bound_source(self.program, self.bound_address, reach.destination) or reach.source
             self.end.local = source, self.end.local[1]
-        return Note(REMOTE, *self.end.local, reach.destination, port)
+        return ConnectionAddresses(REMOTE, *self.end.local, reach.destination, port)
 
     @contextmanager
     def local_connection(self, servers: Sequence[Service] = ()) -> Iterator[tuple[_socket.socket, Callable[[], None]]]:

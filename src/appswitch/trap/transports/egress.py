@@ -21,7 +21,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_link_local6, is_loopback
 from appswitch.model.telemetry.flow import Flow
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.network import ProgramNetwork
@@ -64,11 +64,13 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
             fcntl.fcntl(new.fileno(), fcntl.F_SETFL, 0)
         attempt.exchange(new)
         real_address, real_port = name_of(new)
-        note = Note(EGRESS, source or real_address, attempt.bound_port or real_port, destination, port)
-        attempt.register_end(cookie_of(new), EGRESS, note, {}, in_progress=False, sock=new)
+        addresses = ConnectionAddresses(
+            EGRESS, source or real_address, attempt.bound_port or real_port, destination, port
+        )
+        attempt.register_end(cookie_of(new), EGRESS, addresses, {}, in_progress=False, sock=new)
         worker.counters.add("egress")
         if nonblocking:
-            program.fail(call, errno.EINPROGRESS)
+            program.answer(call, errno.EINPROGRESS)
         elif code == 0:
             program.reply(call)
         else:

@@ -1,8 +1,8 @@
 """Handles a trapped connect() to a server whose accept queue is full. As in the kernel, it waits for space.
 
-A connection is queued by a *carrier*, a Unix connection to the listener that passes the server's socket and a `Note`
-with the virtual addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes
-the server's listener, and an `End` is the worker's record of the client's socket.
+A connection is queued by a *carrier*, a Unix connection to the listener that passes the server's socket and the virtual
+addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes the server's
+listener.
 
 A TCP socket cannot be held back in its handshake with an acceptor. So a non-blocking `connect()` succeeds immediately,
 while the connection waits in the switch for room in the queue. A blocking `connect()` waits. If a signal interrupts it,
@@ -27,9 +27,9 @@ from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.service import Service
 from appswitch.peer import handoff
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import reset_on_close, state_of
-from appswitch.table.connections.ends import TCP, UNIX, End
+from appswitch.table.connections.ends import TCP, UNIX, SocketRecord
 from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.inspection.socket_finder import SocketFinder
@@ -40,7 +40,7 @@ from appswitch.trap.transports.local_failover import CLOSED, replacement
 from appswitch.trap.worker import Worker
 
 
-def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) -> None:
+def wait(attempt: Attempt, row: Service, addresses: ConnectionAddresses, retry: Callable[[], None]) -> None:
     """Make the caller wait for space in the instance's queue, and leave the call blocked or answer it.
 
     Over TCP, a non-blocking connect() succeeds at once, and its connection is queued later. A blocking one is parked,
@@ -63,19 +63,19 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
             attempt.copy_settings(ours)
             options = attempt.options()
             if attempt.swap(ours):  # this fails if another process also has the socket
-                end = attempt.register_end(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
+                end = attempt.register_end(cookie_of(ours), UNIX, addresses, options, in_progress=True, connected=False)
                 finder = SocketFinder.of_call(attempt.program, attempt.call, ours)
-                waiting = QueuedConnect(worker, row, note, end, theirs, finder, attempt.recorder("unix"))
+                waiting = QueuedConnect(worker, row, addresses, end, theirs, finder, attempt.recorder("unix"))
                 if nonblocking:
-                    attempt.program.fail(attempt.call, errno.EINPROGRESS)
+                    attempt.program.answer(attempt.call, errno.EINPROGRESS)
                 elif interrupt:  # it stayed TCP before the signal, as when another process still had the socket
-                    attempt.program.fail(attempt.call, errno.EINTR)
+                    attempt.program.answer(attempt.call, errno.EINTR)
                 else:
                     waiting.park(attempt.program, attempt.call, ours)
                 on_failure.pop_all()
                 return
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
-        tcp.connect(attempt, partial(_hold_connection, attempt, row), note, interrupt=interrupt)
+        tcp.connect(attempt, partial(_hold_connection, attempt, row), addresses, interrupt=interrupt)
     else:
         if tracer is not None:
             tracer.on_full_queue(attempt.cookie)
@@ -86,7 +86,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
         worker.backlog_waiters.wait(row.cookie, lambda: parked.resume(retry))
 
 
-def _hold_connection(attempt: Attempt, row: Service, server_fd: int, note: Note) -> None:
+def _hold_connection(attempt: Attempt, row: Service, server_fd: int, addresses: ConnectionAddresses) -> None:
     """Keep the caller's new TCP connection until the queue has space, and then answer the calls of `wait_again`."""
     worker, cookie = attempt.worker, attempt.cookie
 
@@ -97,11 +97,11 @@ def _hold_connection(attempt: Attempt, row: Service, server_fd: int, note: Note)
                 if (end := worker.ends.get(cookie)) is not None:
                     end.in_progress = False
 
-    _deliver_later(worker, row, os.dup(server_fd), note, attempt.program, on_queued)
+    _deliver_later(worker, row, os.dup(server_fd), addresses, attempt.program, on_queued)
     worker.unqueued[cookie] = []
 
 
-def wait_again(attempt: Attempt, end: End) -> bool:
+def wait_again(attempt: Attempt, end: SocketRecord) -> bool:
     """Park a repeated blocking connect() if its TCP connection still waits for queue space, and return whether so."""
     worker, sock = attempt.worker, attempt.sock
     blocked_calls = worker.unqueued.get(end.cookie)
@@ -135,8 +135,8 @@ class QueuedConnect:
 
     worker: Worker
     row: Service
-    note: Note
-    end: End
+    addresses: ConnectionAddresses
+    end: SocketRecord
     theirs: socket.socket
     finder: SocketFinder
     record: Callable[[Service, int], None]
@@ -149,7 +149,7 @@ class QueuedConnect:
         self._wait_for_space()
 
     def _wait_for_space(self) -> None:
-        self.worker.backlog_waiters.hold(self.row, self.theirs.fileno(), self.note, self._retry)
+        self.worker.backlog_waiters.hold(self.row, self.theirs.fileno(), self.addresses, self._retry)
 
     def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         """Park a blocking connect() on this socket until the outcome is known."""
@@ -171,7 +171,7 @@ class QueuedConnect:
                 return
             except OSError as error:
                 program = self.worker.programs.get(self.end.program) if isinstance(error, CLOSED) else None
-                if program is not None and (row := replacement(self.worker, program, self.row, self.note)):
+                if program is not None and (row := replacement(self.worker, program, self.row, self.addresses)):
                     self.row = row
                     self._retry()
                 else:
@@ -181,7 +181,7 @@ class QueuedConnect:
                 while self.theirs.recv(1 << 16, socket.MSG_DONTWAIT):  # discard the filler of `_connecting_pair`
                     pass
             self.worker.buffers.apply(client)
-        answers.send_carrier(carrier, self.theirs.fileno(), self.note)
+        answers.send_carrier(carrier, self.theirs.fileno(), self.addresses)
         self.worker.counters.add("unix")
         self._finish(0)
 
@@ -197,18 +197,20 @@ class QueuedConnect:
                 self.end.in_progress = False
 
 
-def put(worker: Worker, row: Service, fd: int, note: Note, client: TrappedProgram | None = None) -> None:
+def put(
+    worker: Worker, row: Service, fd: int, addresses: ConnectionAddresses, client: TrappedProgram | None = None
+) -> None:
     """Put the server's socket into a listener's queue, now or when there is space. The caller keeps `fd`.
 
     If the listener closes first, the connection of a `client` goes to another instance.
     """
     try:
-        answers.send_carrier(handoff.open_carrier(row.listener), fd, note)
+        answers.send_carrier(handoff.open_carrier(row.listener), fd, addresses)
     except BlockingIOError:
-        _deliver_later(worker, row, os.dup(fd), note, client)
+        _deliver_later(worker, row, os.dup(fd), addresses, client)
     except CLOSED:
-        if client is not None and (other := replacement(worker, client, row, note)):
-            put(worker, other, fd, note, client)
+        if client is not None and (other := replacement(worker, client, row, addresses)):
+            put(worker, other, fd, addresses, client)
     except OSError:
         pass  # the listener has just closed, so the client sees the connection end immediately
 
@@ -217,7 +219,7 @@ def _deliver_later(
     worker: Worker,
     row: Service,
     fd: int,
-    note: Note,
+    addresses: ConnectionAddresses,
     client: TrappedProgram | None,
     then: Callable[[], None] = lambda: None,
 ) -> None:
@@ -230,22 +232,22 @@ def _deliver_later(
         try:
             carrier = None if _has_given_up(fd) else handoff.open_carrier(row.listener)
         except BlockingIOError:
-            _deliver_later(worker, row, fd, note, client, then)
+            _deliver_later(worker, row, fd, addresses, client, then)
             return
         except OSError:  # the listener has closed; without another, the client sees a reset or an end of file
             carrier = None
-            put(worker, row, fd, note, client)
+            put(worker, row, fd, addresses, client)
         try:
             if carrier is None:
                 return
-            answers.send_carrier(carrier, fd, note)
+            answers.send_carrier(carrier, fd, addresses)
         finally:
             os.close(fd)
             then()
 
-    if note.kind == TCP:
+    if addresses.kind == TCP:
         reset_on_close(view(fd))  # as in the queue itself (`handoff.send`)
-    worker.backlog_waiters.hold(row, fd, note, retry)
+    worker.backlog_waiters.hold(row, fd, addresses, retry)
 
 
 def _has_given_up(fd: int) -> bool:

@@ -8,7 +8,7 @@ from typing import Generic, NamedTuple, TypeVar
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import UNIX
 from appswitch.trap.options import unix_is_wanted
 from appswitch.trap.program import TrappedProgram
@@ -54,15 +54,17 @@ def offer(
     return OfferResult(None, full)
 
 
-def replacement(worker: Worker, client: TrappedProgram, closed: Service, note: Note) -> Service | None:
+def replacement(
+    worker: Worker, client: TrappedProgram, closed: Service, addresses: ConnectionAddresses
+) -> Service | None:
     """Route a connect anew whose listener has closed before it was queued, as a retransmitted SYN would be.
 
     The client already has its socket, so only an instance of this host that takes the same kind of socket will do.
     """
     worker.listeners.refused(closed)
-    reach = worker.decide(client, note.server, note.server_port)
+    reach = worker.decide(client, addresses.server, addresses.server_port)
     rows = worker.balancer.order(reach, client) if isinstance(reach, Reach) else ()
     others = (row for row in rows if not row.remote and row.instance != closed.instance)
-    if note.kind == UNIX:
+    if addresses.kind == UNIX:
         others = (row for row in others if unix_is_wanted(client.options.transport, row.transport))
     return next((row for row in others if row.dual == closed.dual), None)

@@ -2,7 +2,7 @@
 
 The TCP socket that the program bound (the *native* one) still listens in its namespace, although the program accepts
 from a Unix listener. The caller's socket is connected to it, and the worker accepts that one connection. Anything else
-that arrives there is closed. A `Note` has the addresses that the program asked for.
+that arrives there is closed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from socket import IPPROTO_TCP, SO_SNDTIMEO, SOL_SOCKET, TCP_DEFER_ACCEPT
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.view import View, view
 from appswitch.peer import tcp
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.program import Failure
 from appswitch.trap.sockets import temporary_option
 from appswitch.trap.transports.acceptors import HANDSHAKE_TIMEOUT, Connection, accept_peer, drain
@@ -26,7 +26,7 @@ from appswitch.trap.transports.attempt import Attempt
 _SEND_TIMEOUT = struct.pack("qq", 0, int(HANDSHAKE_TIMEOUT * 1_000_000))
 
 
-def connect(attempt: Attempt, note: Note) -> Connection | None:
+def connect(attempt: Attempt, addresses: ConnectionAddresses) -> Connection | None:
     """Connect the caller's socket to the program's own port. Raises Failure with the kernel's objection to an address.
 
     Returns None, and leaves the socket unconnected, if no native socket receives the connection.
@@ -38,7 +38,9 @@ def connect(attempt: Attempt, note: Note) -> Connection | None:
         for native in natives:
             drain(native)
             restore.enter_context(temporary_option(native, IPPROTO_TCP, TCP_DEFER_ACCEPT, bytes(4)))
-        code = attempt.connect_native(sockaddr.encode(attempt.family, note.server, note.server_port, attempt.scope))
+        code = attempt.connect_native(
+            sockaddr.encode(attempt.family, addresses.server, addresses.server_port, attempt.scope)
+        )
         if code not in (0, errno.EINPROGRESS, errno.ECONNREFUSED):
             raise Failure(code)
         is_timed_out = code == errno.EINPROGRESS and os.get_blocking(attempt.sock.fileno())
@@ -46,7 +48,7 @@ def connect(attempt: Attempt, note: Note) -> Connection | None:
     if theirs is None:
         tcp.disconnect(attempt.sock)
         return None
-    attempt.program.connection_ports.add(note.server_port)
+    attempt.program.connection_ports.add(addresses.server_port)
     owner = os.fstat(natives[0].fileno())
     with suppress(OSError):  # the socket then shows the switch's user
         os.fchown(theirs.fileno(), owner.st_uid, owner.st_gid)

@@ -42,8 +42,8 @@ def connect(client: Connect, decision: DirectFirst, ordered: Sequence[Service], 
     )
     choices = chain(_both_paths(decision, ordered, port), chain.from_iterable(others))
     limited = list(islice(choices, 2 * (1 + remote.MAX_FAILOVERS)))
-    note = client.note_for(decision, port)
-    outer = BackgroundConnect.begin(client, note) if isinstance(client, Attempt) else client
+    addresses = client.addresses_for(decision, port)
+    outer = BackgroundConnect.begin(client, addresses) if isinstance(client, Attempt) else client
     PodConnect(outer, limited, decision).start()
 
 

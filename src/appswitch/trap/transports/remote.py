@@ -2,9 +2,9 @@
 
 A socket of this host's network replaces the caller's. It first sends a header with the client's identity, and the
 program's data then goes directly to the other host. If an instance fails, a `dialer` connects the same socket to the
-next one, even after the program has received it; `dialer.more` says that one is left. An `End` is the worker's record
-of that socket, a `Note` has its virtual addresses, and a `Reach` is the routing decision. The *compiled core* is the
-worker's C fast path, which starts common connects and leaves the difficult ones to this file.
+next one, even after the program has received it; `dialer.more` says that one is left. A `Reach` is the routing
+decision. The *compiled core* is the worker's C fast path, which starts common connects and leaves the difficult ones to
+this file.
 
 Few non-blocking clients tolerate seeing the first instance's error. All others hold a placeholder until an instance has
 answered (`inspection.failover_clients`).
@@ -42,10 +42,10 @@ from appswitch.model.routing.cluster_ip import Choice, Translation, later_choice
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.hosts import Peer
 from appswitch.peer.tcp import data_segments_sent, has_failed, is_connecting
-from appswitch.table.connections.ends import REMOTE, End
+from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.decisions import EgressPlan
 from appswitch.trap.inspection.failover_clients import Client
@@ -73,10 +73,10 @@ MAX_SLOW_HANDSHAKES = 3
 MAX_FAILOVERS = 3
 
 
-def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> None:
+def connect_remote(attempt: Attempt, rows: Sequence[Service], addresses: ConnectionAddresses) -> None:
     """Start connecting to these instances in order. Raises Failure with the last errno if all fail immediately."""
     worker, program, call = attempt.worker, attempt.program, attempt.call
-    client, server = (note.client, note.client_port), (note.server, note.server_port)
+    client, server = (addresses.client, addresses.client_port), (addresses.server, addresses.server_port)
     party = worker.table.policy.access().party(program.identity)
     if attempt.cluster_ip is None:
         dialer = RemoteConnect(worker.hosts, worker.counters, attempt.family, rows, client, server, party.tags, party)
@@ -106,9 +106,9 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
         # The rest of a header must be sent before the program may write.
         if dialer.unsent or (may_fail_over and program.failover_clients.needs_placeholder(_client_of(attempt))):
             attempt.restore_options(options)
-            _continue_in_background(attempt, note, dialer, _duplicate(dialer, new))
+            _continue_in_background(attempt, addresses, dialer, _duplicate(dialer, new))
             return
-        end = _install(attempt, dialer, new, note, nonblocking)
+        end = _install(attempt, dialer, new, addresses, nonblocking)
         follow(worker, program, call, dialer, new, end, nonblocking=nonblocking)
 
 
@@ -116,7 +116,9 @@ def _client_of(attempt: Attempt) -> Client:
     return attempt.program.group(attempt.call.tid), attempt.call.ip
 
 
-def _continue_in_background(attempt: Attempt, note: Note, dialer: RemoteConnect, sock: _socket.socket) -> None:
+def _continue_in_background(
+    attempt: Attempt, addresses: ConnectionAddresses, dialer: RemoteConnect, sock: _socket.socket
+) -> None:
     """Give the caller a placeholder while the dialer continues on `sock`, which this function owns."""
     clients, client = attempt.program.failover_clients, _client_of(attempt)
     is_nonblocking_connect = attempt.call.nr == NR.connect and bool(attempt.open_flags() & os.O_NONBLOCK)
@@ -125,7 +127,9 @@ def _continue_in_background(attempt: Attempt, note: Note, dialer: RemoteConnect,
     is_held = not will_ask and peer.slow_handshakes < MAX_SLOW_HANDSHAKES
     with ExitStack() as on_failure:
         on_failure.callback(sock.close)
-        connect = BackgroundConnect.install(attempt, note) if is_held else BackgroundConnect.begin(attempt, note)
+        connect = (
+            BackgroundConnect.install(attempt, addresses) if is_held else BackgroundConnect.begin(attempt, addresses)
+        )
         on_failure.pop_all()
     if is_nonblocking_connect:
         connect.will_ask = will_ask
@@ -205,7 +209,7 @@ def follow(
     call: Call,
     dialer: RemoteConnect,
     sock: _socket.socket,
-    end: End,
+    end: SocketRecord,
     *,
     nonblocking: bool,
 ) -> None:
@@ -216,7 +220,7 @@ def follow(
         worker.remote_connects.add(end.cookie, dialer, SocketFinder.of_call(program, call, sock).copy)
     if nonblocking:
         dialer.record(0)  # usually the outcome is never checked again
-        program.fail(call, errno.EINPROGRESS)
+        program.answer(call, errno.EINPROGRESS)
     else:
         _wait_or_answer(worker, program, call, dialer, sock, end)
 
@@ -226,7 +230,7 @@ def resumed(
     program: TrappedProgram,
     reach: Reach,
     rows: Sequence[Service],
-    end: End,
+    end: SocketRecord,
     started_at: int,
     attempt_started: float,
     translation: Translation | None,
@@ -308,10 +312,12 @@ def take_over_placeholder(worker: Worker, core: CorePlaceholder) -> BackgroundCo
     return connect
 
 
-def _install(attempt: Attempt, dialer: RemoteConnect, new: _socket.socket, note: Note, nonblocking: bool) -> End:
+def _install(
+    attempt: Attempt, dialer: RemoteConnect, new: _socket.socket, addresses: ConnectionAddresses, nonblocking: bool
+) -> SocketRecord:
     """Install the socket in the caller. From now on the program may send."""
     # Register the end first. If this worker dies in between, the repeated call finds it.
-    end = attempt.register_end(cookie_of(new), REMOTE, note._replace(kind=REMOTE), {}, in_progress=False)
+    end = attempt.register_end(cookie_of(new), REMOTE, addresses._replace(kind=REMOTE), {}, in_progress=False)
     if dialer.set_nonblocking and not nonblocking:
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, 0)
     try:
@@ -325,7 +331,7 @@ def _install(attempt: Attempt, dialer: RemoteConnect, new: _socket.socket, note:
 
 
 def _wait_or_answer(
-    worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
+    worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: SocketRecord
 ) -> None:
     if is_connecting(sock) or (dialer.more and dialer.state is State.CONNECTING and has_failed(sock)):
         _wait_for_answer(worker, program, call, dialer, sock)
@@ -341,7 +347,7 @@ def _wait_for_answer(
 
     def done(code: int, ours: _socket.socket) -> None:
         if code:
-            program.fail(call, code)
+            program.answer(call, code)
         else:
             _answer(program, call, dialer, ours)
 
@@ -353,7 +359,7 @@ def _answer(program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _s
     """Answer a connect() that has succeeded, unless the peer has already reset it."""
     code = confirm(sock)
     dialer.record(code)
-    program.fail(call, code)
+    program.answer(call, code)
 
 
 def _wait(
@@ -495,7 +501,7 @@ def _move_to_background(
     """Give the program a stand-in socket, because it is about to use its own and would see later failovers' errors."""
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
         if attempt.examine() and attempt.cookie == cookie and (end := attempt.previous_end) is not None:
-            connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
+            connect = BackgroundConnect.install(attempt, ConnectionAddresses(REMOTE, *end.local, *end.peer))
             connect.promised = True
             connect.started_at = dialer.called_at
             worker.remote_connects.forget(cookie)
@@ -515,7 +521,7 @@ def _stop_tracking_if_done(worker: Worker, cookie: int, sock: _socket.socket, di
             dialer.established(sock)
 
 
-def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
+def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: SocketRecord) -> bool:
     """Answer a repeated connect() on an installed socket. Returns False if no failover is left to try."""
     if (dialer := worker.remote_connects.get(end.cookie)) is None:
         return False
@@ -523,7 +529,7 @@ def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Bor
         raise Failure(errno.EALREADY)
     # After poll() has woken it, a client expects the result, as from SO_ERROR. Ruby gives up at EALREADY.
     if not os.get_blocking(sock.fileno()):
-        return answer_error(worker, program, call, sock, partial(program.fail, call))
+        return answer_error(worker, program, call, sock, partial(program.answer, call))
     with closing(_duplicate(dialer, sock)) as ours:
         if dialer.state is not State.FAILED and not is_connecting(ours) and not (has_failed(ours) and dialer.more):
             _stop_tracking_if_done(worker, end.cookie, ours, dialer)

@@ -1,7 +1,6 @@
 """Carries out a trapped connect() between two programs of one host with a Unix pair, under `--transport unix`.
 
 This is the paper's transport. It is faster than TCP for small messages, but programs can tell the two apart.
-A `Note` has the connection's virtual addresses, and an `End` is the worker's record of the client's socket.
 
 docs/reference/differences.md has the differences from TCP that programs meet. These are the rarer ones, with TCP's
 behaviour in brackets:
@@ -57,9 +56,9 @@ from socket import IPPROTO_TCP, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux.sockets.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP_INQ, TCP_MD5SIG, TCP_ULP
 from appswitch.peer import handoff
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.table.connections.ends import UNIX, End, Options
+from appswitch.table.connections.ends import UNIX, Options, SocketRecord
 from appswitch.trap import options
 from appswitch.trap.program import cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, apply_options
@@ -67,7 +66,7 @@ from appswitch.trap.transports import tcp
 from appswitch.trap.transports.attempt import Attempt
 
 #: Passes the server's socket to the server. The caller keeps the descriptor.
-Deliver = Callable[[int, Note], None]
+Deliver = Callable[[int, ConnectionAddresses], None]
 
 #: Only TCP supports these options. A program that sets one before connect() keeps its TCP socket.
 TCP_ONLY = {
@@ -99,7 +98,7 @@ def is_possible(attempt: Attempt, service_transport: str) -> bool:
     return not program.epolls.any or attempt.find_registrations()
 
 
-def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False) -> None:
+def connect(attempt: Attempt, deliver: Deliver, addresses: ConnectionAddresses, *, queued: bool = False) -> None:
     """Create a pair, install `ours` in the caller, deliver `theirs` (to the accept queue if `queued`), and answer.
 
     Both are nameless, so recvfrom(2) reports no name, as over TCP. An accepted socket would have its listener's name.
@@ -108,12 +107,12 @@ def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = Fa
     ours, theirs = _socket.socketpair(socket.AF_UNIX, SOCK_STREAM)
     try:
         worker.buffers.apply(theirs)
-        to_server = handoff.reset_unless_accepted(ours, note) if queued else note
+        to_server = handoff.reset_unless_accepted(ours, addresses) if queued else addresses
         nonblocking = attempt.copy_settings(ours)
         # The end counts as connected only once the server has its peer. If this worker dies in between, the call is
         # repeated, and the next worker starts over.
-        if (end := _install(attempt, ours, note)) is None:
-            tcp.connect(attempt, deliver, note)
+        if (end := _install(attempt, ours, addresses)) is None:
+            tcp.connect(attempt, deliver, addresses)
             return
         deliver(theirs.fileno(), to_server)
         worker.ends.persist_closed(end.cookie, False)
@@ -123,7 +122,7 @@ def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = Fa
     attempt.record_connected("unix")
     worker.counters.add("unix")
     if nonblocking:
-        attempt.program.fail(attempt.call, errno.EINPROGRESS)  # so that the program gets the same events as natively
+        attempt.program.answer(attempt.call, errno.EINPROGRESS)  # so that the program gets the same events as natively
     else:
         attempt.program.reply(attempt.call)
         end.in_progress = False
@@ -137,13 +136,13 @@ def copy_options(options: Options, ours: _socket.socket) -> Options:
     return options
 
 
-def _install(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
+def _install(attempt: Attempt, ours: _socket.socket, addresses: ConnectionAddresses) -> SocketRecord | None:
     """Install the client's end in the caller. Returns None, and changes nothing, if the socket must stay TCP."""
     worker = attempt.worker
     worker.buffers.apply(ours)
     emulated = copy_options(attempt.options(), ours)
-    # Record the socket and its virtual addresses (`note`) before the program has it.
-    end = attempt.register_end(cookie_of(ours), UNIX, note, emulated, in_progress=True, connected=False, sock=ours)
+    # Record the socket and its virtual addresses (`addresses`) before the program has it.
+    end = attempt.register_end(cookie_of(ours), UNIX, addresses, emulated, in_progress=True, connected=False, sock=ours)
     swapped = False
     try:
         swapped = attempt.swap(ours)

@@ -8,7 +8,7 @@ whole request. A client that cannot be delivered gets an HTTP error.
 The clients of a server whose queue is full wait in the worker. The kernel cannot hold them back, because that would
 delay the clients of the port's other names too.
 
-A `row` describes a listener, and a `Note` has the addresses that its program will see.
+A `row` describes a listener.
 
 A silent client may wait for its server's greeting, or be a browser's spare connection that will name any host later. So
 the focused server first gets a *stand-in* connection, which the client is spliced to if the server speaks.
@@ -53,7 +53,7 @@ from appswitch.model.apps import opening, opening_http, opening_tls
 from appswitch.model.apps.opening_http import BadRequest, HttpError, NoHost, host_of
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import Service
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import has_failed, loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
@@ -370,15 +370,15 @@ class OpenedPorts(WorkerExtension):
     def _deliver(self, client: _Client, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
         """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
 
-        def note_for(row: Service) -> Note:
+        def addresses_for(row: Service) -> ConnectionAddresses:
             peer, local = opening.visible_addresses(row, client.address)
-            return Note(INGRESS, peer, client.port, local, row.port)
+            return ConnectionAddresses(INGRESS, peer, client.port, local, row.port)
 
         balancer = self._worker.balancer
         reset_on_close(sock)  # accept() undoes this
         while ordered := balancer.order_for(opening.best_listeners(rows, client.address), client.address):
             balancer.count(ordered)
-            full = deliver(self._worker, sock, client.address, ordered, note_for)
+            full = deliver(self._worker, sock, client.address, ordered, addresses_for)
             if full is None or full:  # otherwise all of these have closed, so try the next best
                 return full
             rows = [row for row in rows if row not in ordered]

@@ -53,12 +53,12 @@ from appswitch.model.apps import opening_http, opening_tls
 from appswitch.model.apps.opening_http import BadRequest, HttpError
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, Reach
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.recovery.handover import decode_note, encode_note
+from appswitch.trap.recovery.handover import decode_addresses, encode_addresses
 from appswitch.trap.sockets import server_family
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
@@ -81,7 +81,7 @@ class _StandIn(NamedTuple):
 class _Client:
     program: TrappedProgram
     sock: _socket.socket  # the server's end
-    note: Note
+    addresses: ConnectionAddresses
     delay_rule: str  # the injected fault that has delayed its connect, if any
     has_waited: bool  # its connect was detached, or an earlier worker has held it
     is_web: bool = False  # it speaks HTTP or TLS
@@ -120,10 +120,12 @@ class ProgramUrls(WorkerExtension):
             is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
         return is_read or self._connects.may_be_for_url(program, thread, port, own)
 
-    def hold(self, program: TrappedProgram, delay_rule: str, fd: int, note: Note, *, has_waited: bool) -> None:
+    def hold(
+        self, program: TrappedProgram, delay_rule: str, fd: int, addresses: ConnectionAddresses, *, has_waited: bool
+    ) -> None:
         if not has_waited:
             self._make_room(program)
-        self._hold(program, os.dup(fd), note, delay_rule, has_waited=has_waited)
+        self._hold(program, os.dup(fd), addresses, delay_rule, has_waited=has_waited)
 
     def _has_closed(self, own: Decision | Translate) -> bool:
         """Remove the closed listeners of a route, and return whether it had any. A connect to those must be refused."""
@@ -134,12 +136,12 @@ class ProgramUrls(WorkerExtension):
     def save(self) -> Iterator[tuple[int, int, list[Any]]]:
         for client in self._held:
             number = client.program.number
-            yield number, client.sock.fileno(), [number, encode_note(client.note)]
+            yield number, client.sock.fileno(), [number, encode_addresses(client.addresses)]
 
     def resume(self, fd: int, details: list[Any]) -> bool:
         if not details or (program := self._worker.programs.get(details[0])) is None:
             return False
-        self._hold(program, fd, decode_note(details[1]), has_waited=True)
+        self._hold(program, fd, decode_addresses(details[1]), has_waited=True)
         return True
 
     def detach(self, program: TrappedProgram) -> None:
@@ -159,10 +161,18 @@ class ProgramUrls(WorkerExtension):
         if len(counted) >= MAX_HELD:
             self._peek(counted[0], HANGUP)
 
-    def _hold(self, program: TrappedProgram, fd: int, note: Note, delay_rule: str = "", *, has_waited: bool) -> None:
+    def _hold(
+        self,
+        program: TrappedProgram,
+        fd: int,
+        addresses: ConnectionAddresses,
+        delay_rule: str = "",
+        *,
+        has_waited: bool,
+    ) -> None:
         """Take ownership of the server's end."""
-        client = _Client(program, socket_of(fd), note, delay_rule, has_waited)
-        if note.kind == TCP:
+        client = _Client(program, socket_of(fd), addresses, delay_rule, has_waited)
+        if addresses.kind == TCP:
             reset_on_close(client.sock)  # accept() undoes this
         self._held[client] = None
         client.handle = self._events.watch(fd, partial(self._peek, client), MORE_DATA)
@@ -205,7 +215,7 @@ class ProgramUrls(WorkerExtension):
 
     def _to_url(self, client: _Client, host: str, data: bytes) -> bool:
         """Deliver or refuse a client and return True, unless its host means the program's own localhost."""
-        program, port = client.program, client.note.server_port
+        program, port = client.program, client.addresses.server_port
         if (service := self._targets.by_url_host(host, port, program.identity)) is None:
             return False
         self._release(client)
@@ -215,7 +225,7 @@ class ProgramUrls(WorkerExtension):
         if service.targets and not admitted.targets:
             error = opening_http.unknown_host(host, ())
         else:
-            error = self._delivery.to_url(program, client.sock, client.note, admitted, client.delay_rule)
+            error = self._delivery.to_url(program, client.sock, client.addresses, admitted, client.delay_rule)
         if error is None:
             client.sock.close()
         elif is_tls:
@@ -235,7 +245,7 @@ class ProgramUrls(WorkerExtension):
                 self._release(client)
                 return
             self._release(client)
-            row = self._delivery.to_own(client.program, client.sock, client.note, client.delay_rule)
+            row = self._delivery.to_own(client.program, client.sock, client.addresses, client.delay_rule)
             if row is None:
                 reset_on_close(client.sock)
             elif client.is_web:
@@ -247,7 +257,7 @@ class ProgramUrls(WorkerExtension):
         """Find out whether a silent client's own server speaks first. A web server is tried later than any other."""
         if self._peek(client, events=0) or unread(client.sock):
             return
-        if (own := self._delivery.own_route(client.program, client.note)) is None:
+        if (own := self._delivery.own_route(client.program, client.addresses)) is None:
             self._wait(client, TIMEOUT, self._to_own)
             return
         learned = {self._connects.speaks_first.get(row.cookie) for row in own.instances if not row.remote}
@@ -267,7 +277,9 @@ class ProgramUrls(WorkerExtension):
             return
         with theirs:
             theirs.setblocking(True)
-            row = self._delivery.to_own(client.program, theirs, client.note._replace(kind=REMOTE), client.delay_rule)
+            row = self._delivery.to_own(
+                client.program, theirs, client.addresses._replace(kind=REMOTE), client.delay_rule
+            )
         if row is None:
             ours.close()
             self._wait(client, TIMEOUT, self._to_own)

@@ -3,8 +3,7 @@
 Its direct connections are also closed when it gets firewall rules, or its link goes down.
 
 Under plain runc these connections would stop working. Ours bypass the engine's network, so they are closed explicitly.
-An *engine namespace* is the network namespace that the engine made for the container. An *end* is one side of a
-connection.
+An *engine namespace* is the network namespace that the engine made for the container.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from appswitch.model.identity import Identity, vip_behind
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View
 from appswitch.table import redirects
-from appswitch.table.connections.ends import EGRESS, INGRESS, End
+from appswitch.table.connections.ends import EGRESS, INGRESS, SocketRecord
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -39,7 +38,7 @@ def close_lost_connections(view: View, removed: Collection[bytes]) -> None:
         )
 
 
-def _is_lost(table: Table, own: Identity, end: End, removed: Collection[bytes]) -> bool:
+def _is_lost(table: Table, own: Identity, end: SocketRecord, removed: Collection[bytes]) -> bool:
     """Return whether the connection used a removed address, or its two sides no longer share a network."""
     if end.kind in (EGRESS, INGRESS) or is_loopback(end.peer[0]) or end.peer[0] == end.local[0]:
         return False  # the engine's network carries it, or it stays inside the engine namespace

@@ -1,8 +1,7 @@
 """Makes a container's connections appear in /proc/net/tcp for as long as an exec runs, so that `netstat` lists them.
 
 Their real sockets are Unix sockets, or belong to other network namespaces. So a process keeps a *mirror* of each in the
-container's namespace: a TCP socket in repair mode, which is established without a packet and carries no data. An *end*
-is a worker's record of a connection, with the addresses that its program sees.
+container's namespace: a TCP socket in repair mode, which is established without a packet and carries no data.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import SO_COOKIE
 from appswitch.linux.sockets.view import view
 from appswitch.switch import processes
-from appswitch.table.connections.ends import End, read_ends_among
+from appswitch.table.connections.ends import SocketRecord, read_ends_among
 
 #: The number of sockets that are examined. It limits how much a busy container's execs are delayed.
 MAX_SOCKETS = 1024
@@ -94,7 +93,7 @@ def _open_sockets(namespace: int) -> dict[int, int]:
     return owners
 
 
-def _mirror(end: End, uid: int) -> socket.socket:
+def _mirror(end: SocketRecord, uid: int) -> socket.socket:
     """Return an established socket with the end's addresses. Raises OSError."""
     sock = socket.socket(end.family)
     try:

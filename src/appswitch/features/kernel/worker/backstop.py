@@ -16,7 +16,7 @@ from appswitch.features.kernel.hooks import Hooks
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.address import pack
 from appswitch.peer import tcp
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import INGRESS, REMOTE
 from appswitch.trap.inbound import real_port, successors
 from appswitch.trap.sockets import Listener
@@ -24,11 +24,11 @@ from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 
-def pass_on(worker: Worker, closed: Listener, sock: _socket.socket, note: Note) -> None:
+def pass_on(worker: Worker, closed: Listener, sock: _socket.socket, addresses: ConnectionAddresses) -> None:
     """Give a closed listener's connection to another listener of its service, or reset it. Closes `sock`."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, tcp.END_AT_CLOSE)
-    if (full := successors.pass_on(worker, closed, sock, note)) is not None:
-        full_queue.put(worker, full, sock.fileno(), note)
+    if (full := successors.pass_on(worker, closed, sock, addresses)) is not None:
+        full_queue.put(worker, full, sock.fileno(), addresses)
         sock.close()
 
 
@@ -69,5 +69,7 @@ class Backstop:
             tcp.reset(sock)  # the gate's record of the client was evicted
             return
         client, client_port, server, _, path = layout.ARRIVAL.unpack(arrival)
-        note = Note(INGRESS if path == layout.INGRESS else REMOTE, client, client_port, server, self._listener.row.port)
-        pass_on(self._worker, self._listener, sock, note)
+        addresses = ConnectionAddresses(
+            INGRESS if path == layout.INGRESS else REMOTE, client, client_port, server, self._listener.row.port
+        )
+        pass_on(self._worker, self._listener, sock, addresses)

@@ -2,7 +2,7 @@
 
 The client's worker announces a socket of the host to the listener's *gate* (a BPF filter), connects it over loopback,
 and puts it in the place of the client's socket. If that handshake does not complete at once, the client takes the
-fallback (`inbound.py`), which handles full queues and closed listeners. A `Note` has the virtual addresses.
+fallback (`inbound.py`), which handles full queues and closed listeners.
 
 A client takes the fallback from the start in these cases:
 
@@ -26,7 +26,7 @@ from appswitch.linux.libc import closing_fd
 from appswitch.model.service import Service
 from appswitch.model.telemetry import flow
 from appswitch.peer import tcp
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import KERNEL
 from appswitch.trap.options import may_dial_gates
 from appswitch.trap.program import cookie_of, read_options
@@ -44,22 +44,22 @@ class DirectConnects(GateDialer):
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
 
-    def connect(self, attempt: Attempt, row: Service, note: Note) -> bool:
+    def connect(self, attempt: Attempt, row: Service, addresses: ConnectionAddresses) -> bool:
         link = gate_links.read(row.cookie)
         if link is None or not _may_replace(attempt):
             return False
         with closing(tcp.ipv4_capable_socket(attempt.family)) as ours:
-            if not _dial(attempt, ours, link, note):
+            if not _dial(attempt, ours, link, addresses):
                 return False
             ours.setblocking(True)
             is_nonblocking = attempt.copy_settings(ours)
-            if not _install(attempt, ours, note):
-                tcp_transport.connect(attempt, lambda near, _: self.splice(near, ours.fileno()), note)
+            if not _install(attempt, ours, addresses):
+                tcp_transport.connect(attempt, lambda near, _: self.splice(near, ours.fileno()), addresses)
                 return True
             code = errno.EINPROGRESS if is_nonblocking else _confirm(ours)
         self._worker.counters.add("kernel")
         attempt.record_connected(flow.KERNEL)
-        attempt.program.fail(attempt.call, code)
+        attempt.program.answer(attempt.call, code)
         return True
 
     def splice(self, near: int, far: int) -> None:
@@ -91,7 +91,7 @@ def _is_open(link: GateLink) -> bool:
     return gate is not None and layout.Gate.unpack(gate).id == link.gate
 
 
-def _dial(attempt: Attempt, ours: _socket.socket, link: GateLink, note: Note) -> bool:
+def _dial(attempt: Attempt, ours: _socket.socket, link: GateLink, addresses: ConnectionAddresses) -> bool:
     """Connect our non-blocking socket through the gate, and return whether the listener has taken it at once."""
     program = attempt.program
     try:
@@ -100,7 +100,7 @@ def _dial(attempt: Attempt, ours: _socket.socket, link: GateLink, note: Note) ->
         os.fchown(ours.fileno(), program.identity.uid, -1)
         with closing_fd(maps.open_map(link.arrivals_map)) as fd:
             arrivals = maps.BpfMap(fd, layout.MAPS["arrivals"])
-            caller = inbound.announce(arrivals, ours, link.port, note, layout.LOCAL)
+            caller = inbound.announce(arrivals, ours, link.port, addresses, layout.LOCAL)
             copy_to_remote(read_options(attempt.sock, program.touched.get(attempt.cookie, ())), ours)
             ours.connect_ex(tcp.address_for(ours, ("127.0.0.1", link.port)))
             is_connected = not (tcp.is_connecting(ours) or tcp.has_failed(ours))
@@ -118,9 +118,9 @@ def _confirm(ours: _socket.socket) -> int:
     return 0 if tcp.has_failed(ours) else egress.confirm(ours)
 
 
-def _install(attempt: Attempt, ours: _socket.socket, note: Note) -> bool:
+def _install(attempt: Attempt, ours: _socket.socket, addresses: ConnectionAddresses) -> bool:
     """Install our socket in the caller. Return False, and change nothing, if the caller must keep its own."""
-    end = attempt.register_end(cookie_of(ours), KERNEL, note, {}, in_progress=False)
+    end = attempt.register_end(cookie_of(ours), KERNEL, addresses, {}, in_progress=False)
     is_swapped = False
     try:
         is_swapped = attempt.swap(ours)

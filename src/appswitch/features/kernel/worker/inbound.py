@@ -25,7 +25,7 @@ from appswitch.linux.bpf.maps import BpfMap, map_id
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.peer import tcp
 from appswitch.peer.dialer import LAST_TIMEOUT
-from appswitch.peer.handoff import Note
+from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
@@ -57,7 +57,7 @@ def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
     far.close()
 
 
-def announce(arrivals: BpfMap, sock: _socket.socket, port: int, note: Note, path: int) -> bytes:
+def announce(arrivals: BpfMap, sock: _socket.socket, port: int, addresses: ConnectionAddresses, path: int) -> bytes:
     """Bind a new socket, and let the gate at the real port `port` admit it. Return its key in `arrivals`.
 
     It gets a random loopback address, so that TIME_WAIT never exhausts the ports.
@@ -65,7 +65,10 @@ def announce(arrivals: BpfMap, sock: _socket.socket, port: int, note: Note, path
     source = b"\x7f" + os.urandom(2) + b"\2"
     sock.bind(tcp.address_for(sock, (socket.inet_ntoa(source), 0)))
     caller = layout.CALLER.pack(source, sock.getsockname()[1], port)
-    arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
+    arrivals.put(
+        caller,
+        layout.ARRIVAL.pack(addresses.client, addresses.client_port, addresses.server, addresses.server_port, path),
+    )
     return caller
 
 
@@ -131,28 +134,28 @@ class KernelListener:
         if self._backstop is not None:
             self._backstop.retire()
 
-    def _pass_on(self, near: _socket.socket, note: Note) -> None:
+    def _pass_on(self, near: _socket.socket, addresses: ConnectionAddresses) -> None:
         if not self._closed:
             self._on_closed()  # first, so that no other closed listener can pass the connection back
-        pass_on(self._worker, self.listener, near, note)
+        pass_on(self._worker, self.listener, near, addresses)
 
     def _on_accept(self, fd: int, _address: object) -> None:
         if (taken := self._worker.receiver.receive(fd)) is not None:
-            client_fd, note = taken
+            client_fd, addresses = taken
             self.listener.accepts += 1
-            (self._dial if self.is_open() else self._pass_on)(tcp.socket_of(client_fd), note)
+            (self._dial if self.is_open() else self._pass_on)(tcp.socket_of(client_fd), addresses)
             self._worker.backlog_waiters.wake_one(self.listener.cookie)
         if self._dialing >= _MAX_DIALING and not self._closed:
             self._acceptor.stop()
 
-    def _dial(self, near: _socket.socket, note: Note) -> None:
+    def _dial(self, near: _socket.socket, addresses: ConnectionAddresses) -> None:
         """Connect to the real listener, and splice that connection with `near`."""
         worker = self._worker
         arrivals = self._hooks.arrivals
         tcp.reset_on_close(near)
         far = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-        path = layout.INGRESS if note.kind == INGRESS else layout.FALLBACK
-        caller = announce(arrivals, far, self.port, note, path)
+        path = layout.INGRESS if addresses.kind == INGRESS else layout.FALLBACK
+        caller = announce(arrivals, far, self.port, addresses, path)
 
         def finish(arrivals: BpfMap) -> None:
             is_queue_full = tcp.is_connecting(far)
@@ -164,9 +167,9 @@ class KernelListener:
             arrivals.delete(caller)
             tcp.reset(far)
             if not self.is_open():
-                self._pass_on(near, note)
+                self._pass_on(near, addresses)
             elif is_queue_full and not tcp.has_failed(near):
-                self._dial(near, note)
+                self._dial(near, addresses)
             else:
                 near.close()
 

@@ -22,7 +22,7 @@ from appswitch.linux.events.acceptor import Acceptor
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import FALLBACK
 from appswitch.peer import tcp
-from appswitch.table.connections.ends import REMOTE, End
+from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.calls import dispatch
 from appswitch.trap.program import TrappedProgram, cookie_of
 from appswitch.trap.transports.detached import DetachedConnect
@@ -71,7 +71,7 @@ class FallbackPort:
             # `state` describes the accepted socket, so its peer is the program.
             local = (state.peer, state.peer_port)
             peer = (state.local, state.local_port)
-            end = End(0, self._program.number, REMOTE, socket.AF_INET, server=False, local=local, peer=peer)
+            end = SocketRecord(0, self._program.number, REMOTE, socket.AF_INET, server=False, local=local, peer=peer)
             dispatch.resume(_FallbackConnect(self._worker, self._program, end, near, self), *peer, stage)
         else:
             tcp.reset(near)
@@ -87,7 +87,7 @@ class _FallbackConnect(DetachedConnect):
     flow_transport = FALLBACK
 
     def __init__(
-        self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket, port: FallbackPort
+        self, worker: Worker, program: TrappedProgram, end: SocketRecord, near: _socket.socket, port: FallbackPort
     ) -> None:
         super().__init__(worker, program, end, clock.now())
         self.cookie = cookie_of(near)

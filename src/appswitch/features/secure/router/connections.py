@@ -1,7 +1,7 @@
 """Finds this host's TCP connections with other hosts of a secure cluster, and resets those with removed hosts.
 
-Connections made before the cluster became secure bypass the WireGuard tunnel, and are *cleartext*. An *end* is the
-record of one side of a program's connection, identified by its socket's cookie (SO_COOKIE). All functions here block.
+Connections made before the cluster became secure bypass the WireGuard tunnel, and are *cleartext*. All functions here
+block.
 """
 
 from __future__ import annotations

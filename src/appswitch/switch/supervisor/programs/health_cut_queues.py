@@ -123,9 +123,9 @@ class QueueCut:
 
     def _abort(self, queue: Iterable[queue_export.Queued], ports: set[int]) -> None:
         own_connections = cache(self._own_connections)
-        for fd, program, note in queue:
-            addresses = (note.client, note.client_port), (note.server, note.server_port)
-            if program != self._program or note.server_port not in ports or addresses in own_connections():
+        for fd, program, addresses in queue:
+            endpoints = (addresses.client, addresses.client_port), (addresses.server, addresses.server_port)
+            if program != self._program or addresses.server_port not in ports or endpoints in own_connections():
                 continue
             self._found += 1
             with socket.socket(fileno=os.dup(fd)) as sock, suppress(OSError):

@@ -1,7 +1,7 @@
 """Implements `--health-cut`: closes an unhealthy program's incoming TCP connections when its worker asks for that.
 
-It finds and closes sockets as `policy apply --cut` does. An `End` is one side of a connection. Those that the program
-has not accepted yet are closed by `health_cut_queues.py`.
+It finds and closes sockets as `policy apply --cut` does. Those that the program has not accepted yet are closed by
+`health_cut_queues.py`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from appswitch.switch.supervisor.listeners import listener_sockets
 from appswitch.switch.supervisor.listeners.listener_sockets import KernelListenerHooks
 from appswitch.switch.supervisor.programs.health_cut_queues import QueueCut
 from appswitch.switch.supervisor.workers.worker_fds import WorkerFds
-from appswitch.table.connections.ends import End
+from appswitch.table.connections.ends import SocketRecord
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -106,12 +106,12 @@ def _listeners_to_cut(table: Table, number: int, ports: Collection[int]) -> list
     return [row for row in rows if has_alternative(row, table.lookup(row.vip, row.port)[0])]
 
 
-def _ends(view: View, entry: ProgramEntry) -> list[End]:
+def _ends(view: View, entry: ProgramEntry) -> list[SocketRecord]:
     stored = cut_sockets.recorded_ends(view)
     stored += [connection.end for connection in view.sockets.connections(view.run_dir.table)]
     return [end for end in stored if end.program == entry.number]
 
 
-def _outgoing(ends: list[End]) -> set[tuple[Address, Address]]:
+def _outgoing(ends: list[SocketRecord]) -> set[tuple[Address, Address]]:
     """Return the client's and the server's address of the connections that a program has made."""
     return {(end.local, end.peer) for end in ends if not end.server}
