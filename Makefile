@@ -19,11 +19,11 @@ SOAK_ARGS ?=
 RELOADS_ARGS ?=
 # Which tests `make test-no-core` runs, by their markers.
 NO_CORE_TESTS ?= not other_mode and not same_without_core and not extended
-# The settings of `make test-settings`, and the tests that it runs in each.
+# The settings of `make test-settings`, and the tests that it runs in each. A + combines settings in one run.
 SETTINGS ?= secure owners user ipv6 delay restart
 SETTINGS_TESTS ?= tests/system/hosts tests/system/gateway tests/system/policy tests/system/health tests/system/grants \
   tests/system/faults tests/system/app
-# The checks and options of `make check-release`: CHECKS="soak compat", CHECKS=--list, CHECKS=--help.
+# The checks and options of `make check-release`: CHECKS=periodic, CHECKS="soak compat", CHECKS=--list, CHECKS=--help.
 CHECKS ?=
 SUITES_ARGS ?=
 # The targets that `make fuzz` runs, and the seconds for each.
@@ -66,7 +66,7 @@ Measure    make bench               Run host and, as root, workloads (WordPress,
              WHAT: host udp generators policy flows app testing; as root: workloads streams busy datagrams pressure
              cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox forward commands
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
-Release    make check-release       Run every test that CI leaves out, resumably (root; CHECKS=--help)
+Release    make check-release       Run the release gate; CHECKS=periodic runs all other checks (root)
            make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages | test-distro          Try them on bare Debian; on an emulated one with AppArmor (root)
            make image               Build the DaemonSet's image and manifest (IMAGE=NAME:TAG)
@@ -185,7 +185,7 @@ test-other-modes: bpf
 # The tests of the features again in other settings, which tests/support/settings/kinds.py describes (as root).
 test-settings: bpf
 	@status=0; for setting in $(SETTINGS); do \
-	  $(call pytest,--for-tests,--one-mode --setting $$setting $(SETTINGS_TESTS)) || status=1; \
+	  $(call pytest,--for-tests,--one-mode --setting $${setting//+/ --setting } $(SETTINGS_TESTS)) || status=1; \
 	done; exit $$status
 
 # One test of each feature in a secure cluster (as root).
@@ -207,7 +207,7 @@ coverage: bpf $(INSTALLED)-slow-tests
 	  env -u PYTHONPATH APPSWITCH_LEFT_OUT="$$left_out" APPSWITCH_WITHOUT=core,launcher \
 	  $(VENV_PYTHON) -m pytest -n $(APPSWITCH_TEST_JOBS) --dist loadfile --one-mode -m '$(COVERAGE_TESTS)' $(PYTEST_ARGS)
 
-# Everything that .ci/run leaves out (as root; it takes hours, and resumes after an interruption).
+# The release gate or the periodic checks, which .ci/run leaves out (as root; it resumes after an interruption).
 # The build comes first, so that checks which run side by side find it done.
 runs_no_check = $(filter --list --help -h,$(CHECKS))
 check-release: $(if $(runs_no_check),$(INSTALLED),bpf)

@@ -1,4 +1,4 @@
-"""Run the checks that CI leaves out (as root). Those that have passed with the present code are not run again."""
+"""Run the release gate, or the named checks (as root). Those that have passed with this commit are not run again."""
 
 import argparse
 import ctypes
@@ -11,11 +11,10 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from . import revision
-from .checks import CHECKOUT, Check, all_checks, named
-from .results import PASSED, ResultFolder, outcome_for, table
+from .checks import CHECKOUT, PERIODIC, Check, all_checks, named
+from .results import FOLDER, PASSED, Results, proves
 from .runner import Runner
 
-_FOLDER = "build/release"
 _PR_SET_PDEATHSIG = 1
 #: An emulated machine takes 4 GiB.
 _MEMORY_PER_JOB = 5 << 30
@@ -26,16 +25,22 @@ def _default_jobs() -> int:
     return max(1, min(len(os.sched_getaffinity(0)) + 1, memory // _MEMORY_PER_JOB))
 
 
+def _gate(checks: Sequence[Check]) -> list[Check]:
+    return [check for check in checks if not check.is_periodic]
+
+
 def _parse_arguments(checks: Sequence[Check]) -> argparse.Namespace:
     parser = argparse.ArgumentParser("make check-release CHECKS=", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="CHECK", help="such as soak or soak/app-model (default: all)")
+    parser.add_argument(
+        "names", nargs="*", metavar="CHECK", help="periodic, soak or soak/app-model (default: the gate)"
+    )
     parser.add_argument("--without", action="append", default=[], metavar="CHECK", help="leave it out (repeatable)")
     parser.add_argument("--list", action="store_true", help="only print the table")
     parser.add_argument("--again", action="store_true", help="also run checks that have passed")
     parser.add_argument("--jobs", type=int, default=_default_jobs(), help="light checks at once (default: %(default)s)")
     args = parser.parse_intermixed_args()
     try:
-        wanted = [check for name in args.names for check in named(checks, name)] or checks
+        wanted = [check for name in args.names for check in named(checks, name)] or _gate(checks)
         unwanted = [check for name in args.without for check in named(checks, name)]
     except ValueError as error:
         parser.error(str(error))
@@ -47,51 +52,50 @@ def _parse_arguments(checks: Sequence[Check]) -> argparse.Namespace:
     return args
 
 
-def _not_passed(checks: Sequence[Check], checkout: Path, folder: ResultFolder) -> list[Check]:
-    code = revision.current(checkout)
-    return [check for check in checks if outcome_for(folder.load(check.name), code.digest(check)) != PASSED]
+def _have_passed(checks: Sequence[Check], commit: str, results: Results) -> bool:
+    return all(each and (each.outcome, each.commit) == (PASSED, commit) for each in map(results.load, checks))
 
 
-def _run(args: argparse.Namespace, checkout: Path, folder: ResultFolder) -> None:
+def _run(args: argparse.Namespace, checkout: Path, results: Results) -> None:
     # A shell's background job ignores SIGINT, and the checks would inherit that.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
     ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGTERM, 0, 0, 0)  # stop if make is killed
-    folder.path.mkdir(parents=True, exist_ok=True)
-    with (folder.path / "lock").open("w") as lock:
+    results.folder.mkdir(parents=True, exist_ok=True)
+    with (results.folder / "lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             print("Waiting for another run in this checkout to end.", flush=True)
             fcntl.flock(lock, fcntl.LOCK_EX)
-        due = args.chosen if args.again else _not_passed(args.chosen, checkout, folder)
-        Runner(checkout, folder, lock.fileno()).run(due, args.jobs)
+        commit = revision.current(checkout)
+        due = [check for check in args.chosen if args.again or not proves(results.load(check), commit)]
+        Runner(checkout, results, lock.fileno()).run(due, args.jobs)
 
 
-def _print_summary(checks: Sequence[Check], checkout: Path, folder: ResultFolder) -> None:
-    code = revision.current(checkout)
-    results = {check.name: folder.load(check.name) for check in checks}
-    digests = {check.name: code.digest(check) for check in checks}
-    passed = sum(outcome_for(result, digests[name]) == PASSED for name, result in results.items())
-    print(f"\n{table(results, digests)}\n")
-    print(f"{passed} of {len(checks)} checks have passed with the code of {code.commit}. Logs: {_FOLDER}/CHECK.log")
+def _print_summary(checks: Sequence[Check], checkout: Path, results: Results) -> None:
+    commit = revision.current(checkout)
+    gate = _gate(checks)
+    passed = sum(proves(results.load(check), commit) for check in gate)
+    print(f"\n{results.table('PERIODIC CHECK', named(checks, PERIODIC))}\n\n{results.table('GATE', gate)}\n")
+    print(f"{passed} of the gate's {len(gate)} checks have passed with commit {commit}. Logs: {FOLDER}/CHECK.log")
     if pages := revision.rewritten_pages(checkout):
         print(f"Review and commit the rewritten pages, which keeps these results valid: {', '.join(pages)}")
 
 
 def main(checks: Sequence[Check], checkout: Path) -> int:
-    """Return 0 if all chosen checks have passed with the present code."""
+    """Return 0 if all chosen checks have passed."""
     args = _parse_arguments(checks)
-    folder = ResultFolder(checkout / _FOLDER)
+    results = Results(checkout)
     status = 0
     if not args.list:
         try:
-            _run(args, checkout, folder)
-            status = 1 if _not_passed(args.chosen, checkout, folder) else 0
+            _run(args, checkout, results)
+            status = 0 if _have_passed(args.chosen, revision.current(checkout), results) else 1
         except KeyboardInterrupt:
             print("Interrupted. The next run continues with the checks that have not passed.")
             status = 130
-    _print_summary(checks, checkout, folder)
+    _print_summary(checks, checkout, results)
     return status
 
 

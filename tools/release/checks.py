@@ -2,8 +2,7 @@
 
 import re
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from fnmatch import fnmatchcase
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from kernels.plan import MACHINES, PARTS
@@ -22,16 +21,10 @@ _LIGHT_SOAK_TESTS = (
     "switch-restarts",
 )
 
-#: A check depends on these files only if its `reads` has them. No file imports a test file. A `*` also matches `/`.
-_SEPARATE_FILES = (
-    *("*.md", "docs/*", "zensical.toml", ".ci/*", ".github/*"),
-    *("tests/*/test_*.py", "tests/*/check_*.py", "tests/*/long_*.py"),
-)
-#: tests/support/policies.py reads this page, and most tests can import that.
-_SHARED_PAGE = "docs/installing.md"
-#: What a check reads that collects all tests, and what one reads that builds the packages.
-_ALL_TESTS = ("tests/*/test_*.py", "*.md", "docs/*", "zensical.toml", ".ci/*", ".github/*")
-_PACKAGED = ("*.md", "docs/*")
+#: The gate runs the settings in these combinations. An ordinary user cannot have a secure cluster.
+_COMBINED_SETTINGS = ("secure+owners+ipv6", "user+delay+restart")
+_UPGRADE_UNDER_LOAD = "soak/hosts-upgrade"
+PERIODIC = "periodic"
 
 
 @dataclass(frozen=True)
@@ -39,19 +32,14 @@ class Check:
     """A target of the Makefile, or the part of it that `variables` select.
 
     A parallel check may run beside other parallel ones. It needs at most one core, and rebuilds nothing that they use.
-    `reads` has patterns for the pages and test files that it reads.
+    A periodic check is not part of the gate.
     """
 
     target: str
     part: str = ""
     variables: Mapping[str, str] = field(default_factory=dict)
     is_parallel: bool = False
-    reads: Sequence[str] = ()
-
-    def depends_on(self, file: str) -> bool:
-        """Return whether an edit to this file of the checkout outdates the check's result."""
-        is_separate = any(fnmatchcase(file, pattern) for pattern in _SEPARATE_FILES)
-        return not is_separate or any(fnmatchcase(file, pattern) for pattern in (_SHARED_PAGE, *self.reads))
+    is_periodic: bool = False
 
     @property
     def name(self) -> str:
@@ -71,65 +59,55 @@ def make_variables() -> dict[str, str]:
 def all_checks() -> list[Check]:
     """Return the checks in the order in which they start. The parallel ones come last, with the longest first."""
     defaults = make_variables()
-    settings_tests = [f"{folder}/*" for folder in defaults["SETTINGS_TESTS"].split()]
-    engine_tests = {
-        "test-new-docker": ["tests/external/containers/test_docker*", "docs/guides/compose.md"],
-        "test-new-podman": ["tests/external/containers/test_podman*"],
-    }
-    checks = [
+    soak_checks = {check.name: check for check in map(_soak_check, defaults["SOAK_TESTS"].split())}
+    gate = [
         Check("demo-cluster"),
-        Check("test-extended", reads=_ALL_TESTS),
-        Check("test-other-modes", reads=_ALL_TESTS),
-        Check(
-            "test-no-core",
-            "rest",
-            {"NO_CORE_TESTS": "other_mode or same_without_core or extended"},
-            reads=[f"tests/system/{folder}/*" for folder in ("trap", "hostile", "security")],
-        ),
+        Check("test-extended"),
+        Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
+        *map(_settings_check, _COMBINED_SETTINGS),
+        Check("test-packages"),
+        Check("compat"),
+        Check("test-kubernetes"),
+        soak_checks.pop(_UPGRADE_UNDER_LOAD),
+    ]
+    periodic = [
+        Check("test-other-modes"),
+        *map(_settings_check, defaults["SETTINGS"].split()),
+        *map(Check, ("pythons", "test-agents", "test-compose", "test-nomad")),
         *(
-            Check("test-settings", setting, {"SETTINGS": setting}, reads=settings_tests)
-            for setting in defaults["SETTINGS"].split()
-        ),
-        Check("pythons", reads=["tests/system/sandbox/test_sandbox_leftovers.py"]),
-        Check("test-packages", reads=["tests/external/installed/*", *_PACKAGED]),
-        Check("test-agents", reads=["tests/external/agents/*"]),
-        Check("test-compose", reads=["tests/external/compose/*"]),
-        Check("test-nomad", reads=["tests/external/nomad/*", "docs/guides/nomad.md"]),
-        Check("test-kubernetes", reads=["tests/external/kubelets/*"]),
-        *(
-            Check(target, suite, {"ENGINE_SUITES": suite}, reads=files)
-            for target, files in engine_tests.items()
+            Check(target, suite, {"ENGINE_SUITES": suite})
+            for target in ("test-new-docker", "test-new-podman")
             for suite in defaults["ENGINE_SUITES"].split()
         ),
-        Check("compat", reads=["docs/guides/worktrees.md"]),
-        Check("suites"),
-        Check("suites-projects"),
-        Check("reloads"),
-        Check("test-distro", reads=["tests/external/distro/*", *_PACKAGED]),
+        *map(Check, ("suites", "suites-projects", "reloads", "test-distro")),
         *(_kernel_check(machine, part) for part in PARTS for machine in MACHINES),
         Check("fuzz", is_parallel=True),
-        *map(_soak_check, defaults["SOAK_TESTS"].split()),
+        *soak_checks.values(),
         Check("differential", is_parallel=True),
         Check("fuzz-traps", is_parallel=True),
     ]
+    checks = [*gate, *(replace(check, is_periodic=True) for check in periodic)]
     return sorted(checks, key=lambda check: check.is_parallel)
+
+
+def _settings_check(settings: str) -> Check:
+    return Check("test-settings", settings, {"SETTINGS": settings})
 
 
 def _kernel_check(machine: str, part: str) -> Check:
     variables = {"KERNELS_ARGS": f"--machine {machine} --part {part}"}
-    return Check(
-        "kernels", f"{machine}/{part}", variables, is_parallel=True, reads=re.findall(r"tests/\S+\.py", PARTS[part])
-    )
+    return Check("kernels", f"{machine}/{part}", variables, is_parallel=True)
 
 
 def _soak_check(test: str) -> Check:
-    file = Path(test.partition("::")[0])
-    part = file.stem.partition("_")[2].replace("_", "-")
-    return Check("soak", part, {"SOAK_TESTS": test}, is_parallel=part in _LIGHT_SOAK_TESTS, reads=[str(file)])
+    part = Path(test.partition("::")[0]).stem.partition("_")[2].replace("_", "-")
+    return Check("soak", part, {"SOAK_TESTS": test}, is_parallel=part in _LIGHT_SOAK_TESTS)
 
 
 def named(checks: Sequence[Check], name: str) -> list[Check]:
-    """Return the check of this name, or all of its parts. Raises ValueError if there is none."""
+    """Return the check of this name, all of its parts, or all periodic checks. Raises ValueError if there is none."""
+    if name == PERIODIC:
+        return [check for check in checks if check.is_periodic]
     found = [check for check in checks if f"{check.name}/".startswith(f"{name.rstrip('/')}/")]
     if not found:
         raise ValueError(f"there is no check {name!r}; --list shows their names")

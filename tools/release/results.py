@@ -2,12 +2,18 @@
 
 import json
 import re
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from datetime import timedelta
 from pathlib import Path
 
+from .checks import Check
+from .revision import DIRTY, RESULT_PAGES
+
 PASSED, FAILED, UNFINISHED = "passed", "FAILED", "unfinished"
+FOLDER = "build/release"
+#: This file is committed, so that every clone knows when each periodic check last ran.
+PERIODIC_RESULTS = f"{RESULT_PAGES}/periodic-checks.json"
 #: tests/support/tiers.py prints such a line for each reason, also in an emulated machine.
 _SKIPPED = re.compile(r"Skipped (\d+) in [\w, ]+: ")
 
@@ -16,8 +22,7 @@ _SKIPPED = re.compile(r"Skipped (\d+) in [\w, ]+: ")
 class Result:
     outcome: str
     commit: str
-    #: The digest of the files that the check depends on, or None if those changed while it ran.
-    digest: str | None
+    date: str
     seconds: int = 0
 
 
@@ -29,40 +34,42 @@ def judge(status: int, log: str) -> str:
     return f"{skipped} SKIPPED" if skipped else PASSED
 
 
-def outcome_for(result: Result | None, digest: str) -> str:
-    """Return what a stored result says about the code with this digest."""
-    if result is None:
-        return "not run"
-    return result.outcome if result.digest == digest else f"other code ({result.outcome})"
+def proves(result: Result | None, commit: str) -> bool:
+    """Return whether a result shows that its check passes with this commit. Uncommitted edits cannot be identified."""
+    return result is not None and (result.outcome, result.commit) == (PASSED, commit) and not commit.endswith(DIRTY)
 
 
-class ResultFolder:
+class Results:
     """Holds the latest result and log of each check."""
 
-    def __init__(self, path: Path) -> None:
-        self.path = path
+    def __init__(self, checkout: Path) -> None:
+        self._checkout = checkout
+        self.folder = checkout / FOLDER
 
-    def log(self, name: str) -> Path:
-        return self.path / f"{name}.log"
+    def log(self, check: Check) -> Path:
+        return self.folder / f"{check.name}.log"
 
-    def load(self, name: str) -> Result | None:
-        """Return a check's result, or None if it is missing or was only partly written."""
-        try:
-            return Result(**json.loads((self.path / f"{name}.json").read_text()))
-        except (FileNotFoundError, ValueError, TypeError):
-            return None
+    def load(self, check: Check) -> Result | None:
+        stored = self._read(check).get(check.name)
+        return None if stored is None else Result(**stored)
 
-    def save(self, name: str, result: Result) -> None:
-        file = self.path / f"{name}.json"
-        file.parent.mkdir(parents=True, exist_ok=True)
-        file.write_text(json.dumps(asdict(result)))
+    def save(self, check: Check, result: Result) -> None:
+        stored = self._read(check) | {check.name: asdict(result)}
+        (partial := self.folder / "results.partial").write_text(json.dumps(stored, indent=2, sort_keys=True) + "\n")
+        partial.replace(self._file(check))
 
+    def _file(self, check: Check) -> Path:
+        return self._checkout / PERIODIC_RESULTS if check.is_periodic else self.folder / "gate.json"
 
-def table(results: Mapping[str, Result | None], digests: Mapping[str, str]) -> str:
-    rows = [("CHECK", "RESULT", "COMMIT", "TIME")]
-    for name, result in results.items():
-        commit = result.commit if result else ""
-        duration = str(timedelta(seconds=result.seconds)) if result and result.outcome != UNFINISHED else ""
-        rows.append((name, outcome_for(result, digests[name]), commit, duration))
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+    def _read(self, check: Check) -> dict:
+        file = self._file(check)
+        return json.loads(file.read_text()) if file.exists() else {}
+
+    def table(self, heading: str, checks: Sequence[Check]) -> str:
+        rows = [(heading, "RESULT", "COMMIT", "DATE", "TIME")]
+        for check in checks:
+            result = self.load(check) or Result("not run", "", "")
+            duration = str(timedelta(seconds=result.seconds)) if result.seconds else ""
+            rows.append((check.name, result.outcome, result.commit, result.date, duration))
+        widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+        return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from . import revision
 from .checks import Check, make_variables
-from .results import UNFINISHED, Result, ResultFolder, judge
+from .results import UNFINISHED, Result, Results, judge
 
 _REAPER = Path(__file__).with_name("reaper.py")
 #: Like the Makefile's variables, these would change what a check tests.
@@ -39,16 +39,17 @@ def _without_overrides(environment: Mapping[str, str]) -> dict[str, str]:
 class _Run:
     check: Check
     reaper: subprocess.Popen[bytes]
-    code: revision.Revision
+    commit: str
+    modification_times: Mapping[str, int]
     started: float
 
 
 class Runner:
     """Each reaper inherits `lock_fd`, so the next run cannot start before the processes of this one have ended."""
 
-    def __init__(self, checkout: Path, folder: ResultFolder, lock_fd: int) -> None:
+    def __init__(self, checkout: Path, results: Results, lock_fd: int) -> None:
         self._checkout = checkout
-        self._folder = folder
+        self._results = results
         self._lock_fd = lock_fd
         self._runs: dict[int, _Run] = {}
 
@@ -66,10 +67,12 @@ class Runner:
             raise
 
     def _start(self, check: Check) -> None:
-        code = revision.current(self._checkout)
-        self._folder.save(check.name, Result(UNFINISHED, code.commit, code.digest(check)))
-        with self._folder.log(check.name).open("w") as log:
-            print(f"{shlex.join(check.command)}  # at {code.commit}", file=log, flush=True)
+        commit = revision.current(self._checkout)
+        modification_times = revision.modification_times(self._checkout)
+        self._results.save(check, Result(UNFINISHED, commit, _today()))
+        self._results.log(check).parent.mkdir(parents=True, exist_ok=True)
+        with self._results.log(check).open("w") as log:
+            print(f"{shlex.join(check.command)}  # at {commit}", file=log, flush=True)
             reaper = subprocess.Popen(
                 [sys.executable, _REAPER, *check.command],
                 cwd=self._checkout,
@@ -80,7 +83,7 @@ class Runner:
                 pass_fds=[self._lock_fd],
                 start_new_session=True,
             )
-        self._runs[reaper.pid] = _Run(check, reaper, code, time.monotonic())
+        self._runs[reaper.pid] = _Run(check, reaper, commit, modification_times, time.monotonic())
         _report(check, "started")
 
     def _finish_one(self) -> None:
@@ -89,12 +92,11 @@ class Runner:
         run = self._runs.pop(exited.si_pid)
         run.reaper.communicate()
         seconds = round(time.monotonic() - run.started)
-        outcome = judge(run.reaper.returncode, self._folder.log(run.check.name).read_text(errors="replace"))
-        now = revision.current(self._checkout)
-        is_unchanged = now.inputs(run.check) == run.code.inputs(run.check)
-        digest = now.digest(run.check) if is_unchanged else None
-        self._folder.save(run.check.name, Result(outcome, run.code.commit, digest, seconds))
-        _report(run.check, outcome if is_unchanged else f"{outcome}, but the code changed meanwhile")
+        outcome = judge(run.reaper.returncode, self._results.log(run.check).read_text(errors="replace"))
+        if revision.modification_times(self._checkout) != run.modification_times:
+            outcome += ", but the code changed meanwhile"
+        self._results.save(run.check, Result(outcome, run.commit, _today(), seconds))
+        _report(run.check, outcome)
 
     def _stop_all(self) -> None:
         for run in self._runs.values():
@@ -103,6 +105,10 @@ class Runner:
             _report(run.check, "stopping")
         for run in self._runs.values():
             run.reaper.wait()
+
+
+def _today() -> str:
+    return time.strftime("%Y-%m-%d")
 
 
 def _report(check: Check, event: str) -> None:

@@ -82,14 +82,3 @@ def test_every_test_that_pytest_finds_is_run_in_every_mode(commands):
     output = subprocess.check_output(argv, input=json.dumps([["-k", "test_"], *tiers]), cwd=CHECKOUT, text=True)
     everything, *selections = json.loads(output)
     assert set(everything) == set().union(*selections)
-
-
-def test_a_check_depends_on_the_tests_that_it_runs_and_on_the_pages_that_they_name():
-    for check in all_checks():
-        script = PARTS[Path(check.part).name] if check.target == "kernels" else script_of(check)
-        patterns = [word.partition("::")[0] for each in pytest_commands(script) for word in paths_in(each) or ["tests"]]
-        paths = [path for pattern in patterns for path in CHECKOUT.glob(pattern)]
-        for file in (file for path in paths for file in (path.rglob("test_*.py") if path.is_dir() else [path])):
-            pages = re.findall(r'/ "((?:docs/|README)[\w/.-]+)"', file.read_text())
-            for name in (str(file.relative_to(CHECKOUT)), *pages):
-                assert check.depends_on(name), f"add {name} to the `reads` of {check.name}"

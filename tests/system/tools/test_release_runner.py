@@ -100,21 +100,34 @@ def test_the_callers_variables_cannot_narrow_a_check(repository):
     assert row(repository.check("passes", "PYTEST_ARGS=-k one"), "passes")[0] == "passed"
 
 
-@pytest.mark.parametrize("file", ["code", "untracked", "read.md"])
-def test_a_result_counts_only_for_its_code(repository, file):
+@pytest.mark.parametrize("file", ["code", "untracked"])
+def test_a_result_counts_only_for_its_commit(repository, file):
     assert "docs/results/benchmarks.md" in repository.check("passes")
-    (repository.path / "unread.md").touch()
-    with_page = repository.commit()
-    assert row(repository.check("passes"), "passes") == ["passed", repository.first_commit]
+    repository.commit()
+    assert started(output := repository.check("passes")) == []
+    assert "1 of the gate's 4 checks have passed" in output
     (repository.path / file).write_text("changed")
-    output = repository.check("--list")
-    assert row(output, "passes") == ["other code (passed)", repository.first_commit]
-    assert "0 of 7 checks have passed" in output
-    assert row(repository.check("passes"), "passes") == ["passed", f"{with_page}-dirty"]
+    for _ in range(2):
+        assert started(output := repository.check("passes")) == ["passes"]
+        assert row(output, "passes") == ["passed", f"{repository.first_commit}-dirty"]
+        assert "0 of the gate's 4" in output
+    edited = repository.commit()
+    assert "0 of the gate's 4" in repository.check("--list")
+    assert row(repository.check("passes"), "passes") == ["passed", edited]
 
 
 def test_an_edit_during_a_check_voids_its_result(repository):
-    assert row(repository.check("edits", succeeds=False), "edits")[0] == "other code (passed)"
+    assert row(repository.check("edits", succeeds=False), "edits")[0] == "passed, but the code changed meanwhile"
+
+
+def test_periodic_checks_are_outside_the_gate_and_keep_a_dated_result(repository):
+    assert started(repository.check("--without edits", succeeds=False)) == ["fails", "skips", "passes"]
+    os.mkfifo(repository.build / "pipe")
+    assert started(repository.check("periodic --without hangs --jobs 2")) == ["pipe/reader", "pipe/writer"]
+    shutil.rmtree(repository.build / "release")
+    listing = repository.check("--list")
+    assert re.search(rf"(?m)^pipe/reader +passed +{repository.first_commit} +\d{{4}}-\d\d-\d\d", listing)
+    assert row(listing, "passes") == ["not run"]
 
 
 @pytest.mark.parametrize(

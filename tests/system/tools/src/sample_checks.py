@@ -7,11 +7,10 @@ from release.__main__ import main
 from release.checks import Check
 
 CHECKS = [
-    *map(Check, ("fails", "skips")),
-    Check("passes", reads=["read.md"]),
-    *map(Check, ("edits", "hangs")),
-    Check("pipe", "reader", {"END": "cat build/pipe"}, is_parallel=True),
-    Check("pipe", "writer", {"END": "echo >build/pipe"}, is_parallel=True),
+    *map(Check, ("fails", "skips", "passes", "edits")),
+    Check("hangs", is_periodic=True),
+    Check("pipe", "reader", {"END": "cat build/pipe"}, is_parallel=True, is_periodic=True),
+    Check("pipe", "writer", {"END": "echo >build/pipe"}, is_parallel=True, is_periodic=True),
 ]
 
 sys.exit(main(CHECKS, Path.cwd()))
