@@ -26,7 +26,7 @@ Start = Callable[..., Actor]
 SOURCES = Path(__file__).with_name("src")
 STRANGER = Person(ORDINARY_ID + 1, ORDINARY_ID + 1)
 
-NOTE = handoff._NOTE.pack(UNIX, pack("10.99.9.9"), 4711, pack("10.99.0.3"), 80, 0).hex()
+NOTE = handoff._ADDRESSES.pack(UNIX, pack("10.99.9.9"), 4711, pack("10.99.0.3"), 80, 0).hex()
 """What the switch writes beside a connection that it delivers."""
 
 TAKE = "l.accept()[0].recv(10).decode()"
