@@ -102,8 +102,10 @@ static bool confine_signals(void)
 /* Take the steps that only this process can take, and let the builder mount. Call this in the program's namespaces. */
 void begin_sandbox(struct launch *launch)
 {
-    if (!(launch->builder.folder = getcwd(NULL, 0)) || !close_folders() || unshare(CLONE_NEWIPC) ||
-        prctl(PR_SET_NO_NEW_PRIVS, 1L, 0L, 0L, 0L) || !confine_signals() || write(launch->builder.channel, "", 1) != 1)
+    if (!(launch->builder.folder = getcwd(NULL, 0)))
+        fail(FAILED, "the current folder cannot be used (%s): change to an existing one", strerror(errno));
+    if (!close_folders() || unshare(CLONE_NEWIPC) || prctl(PR_SET_NO_NEW_PRIVS, 1L, 0L, 0L, 0L) || !confine_signals() ||
+        write(launch->builder.channel, "", 1) != 1)
         cannot_build();
 }
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from support.ports import quiet_ports
 from support.program import Program, wait_until
 from support.switch import Switch
 from system.service.acting import Actor
@@ -136,6 +137,28 @@ def test_a_server_continues_while_its_clients_worker_is_stalled(
     assert "worker-2" in processes(switch)
     stalling.program.kill()
     wait_until(lambda: "worker-2" not in processes(switch), lambda: "its worker's end")
+
+
+def test_a_stalled_program_prevents_no_upgrade_and_no_adoption(
+    root_switch: Callable[..., Switch], acting: Start, hostile: Callable[[str], Path]
+) -> None:
+    switch = root_switch()
+    server = acting(switch, ip=SERVICE[0], options=["--expose", f"127.0.0.1:{next(quiet_ports())}:{SERVICE[1]}"])
+    server(f"greet(listen({SERVICE[1]}), 'hello')")
+    client = acting(switch)
+    assert client(f"outcome{SERVICE}") == "hello"
+    stalling = Stalling(switch, hostile("stall"), "read")
+    stalling.fenced(switch)
+    restarted(switch, 1)
+    assert "has freed no port" not in switch.cli("logs")
+
+    switch.up("--upgrade")
+    assert status(switch)["health"]["ready"]
+
+    switch.cli("down", "--force")
+    switch.up()
+    assert client(f"outcome{SERVICE}") == "hello"
+    stalling.program.kill()
 
 
 def in_setsockopt(pid: int) -> bool:

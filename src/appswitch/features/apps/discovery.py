@@ -63,14 +63,16 @@ def of_file(candidates: Sequence[Copy], file: Path, name: str | None = None) -> 
 def describe(copy: StateDir, record: CopyRecord, file: Path, name: str | None = None) -> Existing:
     """Return what the files tell of a copy, for a command on `file`. Neither its runner nor its switch is asked."""
     origin = origin_of(copy, record)
-    return Existing(
+    existing = Existing(
         record.name,
         record.file,
         origin,
-        is_folder_gone=is_folder_gone(record, origin),
         is_file_gone=not os.path.lexists(file.with_name(os.path.basename(record.file))),
         is_pinned_release=_is_pinned_release(record, origin, file, name),
     )
+    if record.name != name and not reconcile.runs_file(existing, str(file), origin_for(file)):
+        return existing  # the folder of an unrelated copy is not touched, because its file system may hang
+    return existing._replace(is_folder_gone=is_folder_gone(record, origin))
 
 
 def _is_pinned_release(record: CopyRecord, origin: Origin, file: Path, name: str | None) -> bool:

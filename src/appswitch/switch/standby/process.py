@@ -35,7 +35,7 @@ from appswitch.switch import logfile
 from appswitch.switch.fd_store import FdStore, StoredItem, drop, with_prefix
 from appswitch.switch.features import Features
 from appswitch.switch.registry import ProgramEntry, entries_of
-from appswitch.switch.standby import access, holds
+from appswitch.switch.standby import access, holds, rescue
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot
 from appswitch.switch.supervisor.programs import attach_messages
@@ -96,6 +96,7 @@ class Standby(WorkerLoop):
         self._events.watch(sigterm_fd, lambda _: self._exit())
         if not self._worker.programs:
             self._exit()
+        rescue.start(listener, partial(self._hand_over, listener))
         self.run_in_python()  # the loop's C version would bypass the `decide` override
 
     def _adopt_program(self, entry: ProgramEntry, stored: dict[str, list[int]]) -> None:

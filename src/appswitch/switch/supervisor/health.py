@@ -24,6 +24,7 @@ from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.cluster_states import RouterState
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.responses import Responses
+from appswitch.switch.supervisor.workers import watchdog
 
 
 class _Process(NamedTuple):
@@ -82,7 +83,10 @@ class HealthCheck:
     def _processes(self) -> Iterator[_Process]:
         keeper, children, api = self._context.keeper, self._context.children, self._api
         yield _Process("keeper", keeper.pid, keeper.responses, keeper.send, bool(keeper.pid), keeper.start_error)
+        fenced = {self._context.roles.workers[each.worker] for each in self._context.registry.attached() if each.fenced}
         for child in children.wanted():
+            if child in fenced and watchdog.is_blocked(child):
+                continue  # that delays only the programs which `status` lists as fenced
             has_started, error = child.serving, child.start_error
             if child is self._context.roles.router:
                 has_started = has_started and self._cluster.router_state is RouterState.READY

@@ -96,6 +96,8 @@ class Child:
     pid: int = 0
     pidfd: int = -1
     killed: bool = False
+    #: Whether the watchdog has killed it.
+    has_stalled: bool = False
     #: True if the process was asked to exit, so that its exit does not count as a crash.
     exit_expected: bool = False
     #: The monotonic time at which it was last restarted to free memory.
@@ -141,6 +143,7 @@ class Child:
         """Reset the slot after the process has exited, and return the descriptors to close."""
         fds = self.hang_up()
         self.pid, self.pidfd, self.killed, self.exit_expected = 0, -1, False, False
+        self.has_stalled = False
         self.responses.reset()
         return fds
 

@@ -146,9 +146,10 @@ class Children:
                     self._on_message(child, message)
         self._keeper.drop(f"child/{child.role}")
         has_crashed = not child.exit_expected
+        reason = "was killed after a stall" if child.has_stalled else str(status)
         self._loop.close_later(child.reset())
         if has_crashed:
-            self._restart(child, str(status))
+            self._restart(child, reason)
         elif self._on_exit(child):
             self.start(child)
 

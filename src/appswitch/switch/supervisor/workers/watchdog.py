@@ -30,6 +30,12 @@ _IDLE_CALLS = {NUMBERS[name] for name in ("epoll_wait", "epoll_pwait") if name i
 _MEMORY_CALLS = {NUMBERS[name] for name in ("process_vm_readv", "process_vm_writev") if name in NUMBERS}
 
 
+def is_blocked(worker: Child) -> bool:
+    """Return whether a worker is in a system call that waits, other than the one that waits for events."""
+    blocked_in = procfs.blocked_syscall(worker.pid) if worker.pid else None
+    return blocked_in is not None and blocked_in.call not in _IDLE_CALLS
+
+
 class Watchdog:
     """`on_stall` receives the worker that was killed, the program that stalled it (0 if unknown), and the cause."""
 
@@ -69,6 +75,7 @@ class Watchdog:
         timerfd.set_timeout(alarm, _KILL_TIMEOUT)
         log.info("%s is blocked in system call %d, with %s", child.role, blocked_in.call, blocked_in.arguments)
         program, cause = self._find_culprit(child, blocked_in)
+        child.has_stalled = True
         child.kill()
         self._on_stall(child, program, cause)
 
