@@ -57,8 +57,19 @@ static bool has_ipv6(void)
     return read_file(SYSCTL("ipv6/conf/lo/disable_ipv6"), disabled, sizeof disabled) > 0 && *disabled == '0';
 }
 
+/* Let ping create its sockets. The kernel takes only a range whose ends exist in the user namespace. */
+static void allow_icmp_sockets(void)
+{
+    static const char path[] = SYSCTL("ipv4/ping_group_range");
+    char own[32];
+    snprintf(own, sizeof own, "%u %u", getegid(), getegid());
+    if (geteuid() || !(write_setting(path, "0 2147483647") || write_setting(path, "0 65535")))
+        write_setting(path, own);
+}
+
 static bool set_sysctls(void)
 {
+    allow_icmp_sockets();
     write_setting(SYSCTL("ipv4/tcp_fastopen"), "0"); /* the filter refuses MSG_FASTOPEN */
     return write_setting(SYSCTL("ipv4/ip_unprivileged_port_start"), "0") &&
            write_setting(SYSCTL("ipv4/conf/all/rp_filter"), "0") &&

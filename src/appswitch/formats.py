@@ -91,6 +91,7 @@ Between hosts:
     stopped claims           0.8.0                       table/holds.py
     query for open sockets   0.6.0                       relay/other_hosts/socket_queries.py
     probes of a path's MTU   0.8.0                       relay/other_hosts/path_limits.py
+    query for a ping         0.8.0                       relay/ping/other_hosts.py
     refusal leases           0.6.0                       model/cluster/refusal_lease.py
     egress handshake         0.2.0                       header/egress.py
     a forwarder's tunnel     0.7.0   FORWARD_TUNNEL      features/forward/protocol.py

@@ -42,6 +42,8 @@ _DOCKER_DNS = "127.0.0.11"
 # Sysctls that affect programs and that the host may have tuned, but that a new namespace does not inherit.
 _INHERITED_SYSCTLS = ("net/unix/max_dgram_qlen", "net/ipv4/ip_local_port_range")
 _FAST_OPEN = "net/ipv4/tcp_fastopen"
+# All groups of a host, and of a container with a user namespace.
+_PING_GROUPS = ((0, 2147483647), (0, 65535))
 _RP_FILTER = "net/ipv4/conf/all/rp_filter"
 # Without a virtual IPv6 address, queries to IPv6 resolvers need a source address that replies can reach. It is marked
 # deprecated, so that getaddrinfo(3) does not prefer IPv6.
@@ -162,6 +164,8 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
         except OSError:  # /proc/sys is read-only
             namespace.keep_bind_capability()
     _turn_off_fast_open()
+    if plan.engine is None:  # a container has its engine's setting
+        _allow_icmp_sockets()
     with _step("create a network device", "check that this kernel has the tun or veth module"):
         imitated = next(iter(plan.interfaces), _NO_ENGINE_DEVICE)
         name, like = (imitated.name, imitated) if plan.as_engine else (DEVICE, None)
@@ -206,6 +210,14 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
 def _turn_off_fast_open() -> None:
     """Tell clients such as Netty not to use MSG_FASTOPEN, which the filter refuses. The bits for servers stay."""
     _write_sysctl(_FAST_OPEN, str(int(namespace.sysctl(_FAST_OPEN) or 0) & ~1), needed=False)
+
+
+def _allow_icmp_sockets() -> None:
+    """Let ping create its sockets. The kernel takes only a range whose ends exist in the user namespace."""
+    for first, last in (*_PING_GROUPS, (os.getegid(), os.getegid())):
+        with suppress(OSError):
+            _write_sysctl("net/ipv4/ping_group_range", f"{first} {last}")
+            return
 
 
 def add_link_local_to_loopback(plan: NamespacePlan) -> None:

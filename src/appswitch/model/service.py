@@ -11,6 +11,8 @@ from appswitch.model.identity import Tags
 from appswitch.model.states import UP
 
 TCP, UDP = 6, 17
+#: The protocol of a ping in rules and flows, over either IP version. No row has it.
+ICMP = 1
 PROTOCOLS = {TCP: "tcp", UDP: "udp"}
 #: The `transport` of a listener whose program's connections are routed by BPF (`--generator kernel`).
 KERNEL_LISTENER = "kernel"

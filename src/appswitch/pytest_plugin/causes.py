@@ -99,6 +99,8 @@ def _at_localhost(flow: Flow, servers: KnownServers) -> str | None:
 def _has_found_nothing(flow: Flow) -> bool:
     """Return whether the flow has failed for lack of a server, and not by a policy or an injected fault."""
     rule = flow["rule"] or ""
+    if flow["protocol"] == "icmp":  # a ping needs no server
+        return False
     if flow["port"]:
         return rule.startswith((NO_LISTENER, NO_OWNER, ENDED, NOT_LISTED))
     return rule.startswith(NOT_LISTED) or (flow["verdict"] == FAILED and not rule.startswith("injected fault"))

@@ -90,9 +90,9 @@ class ContainerHooks:
         """Handle a packet to a multicast or broadcast address. Return whether that was costly."""
         return False
 
-    def forward_packet(self, program: RelayProgram, packet: Packet) -> bool:
-        """Handle a packet that is not UDP, and whose source has been checked. Return False to leave it to the relay."""
-        return False
+    def engine_address(self, program: RelayProgram, vip: bytes) -> bytes | None:
+        """Return the IPv4 address at which the program's engine network reaches a container with this virtual IP."""
+        return None
 
     # ---- New conversations: each `begin` method returns the hop for the first datagram ----
 

@@ -1,4 +1,4 @@
-"""The relay's process: it reads the programs' network devices, forwards UDP, answers DNS and rejects other packets.
+"""The relay's process: it reads the programs' network devices, forwards UDP and pings, and answers DNS.
 
 It has one thread, apart from that of `offload/hub.py`. It exits when the supervisor closes the control socket. When
 idle, it sleeps without a timer.
@@ -377,7 +377,7 @@ class Relay:
         elif program.identity is not None:
             if packet.protocol == packets.UDP:
                 return NEW_CONVERSATION_COST if self._datagrams.forward(program, packet) else 0
-            if self._containers.forward_packet(program, packet):
+            if self._udp.pings.on_packet(program, packet):
                 return NEW_CONVERSATION_COST
             if packet.protocol in (packets.ICMP, packets.ICMPV6):
                 self._datagrams.on_icmp_error(program, packet)

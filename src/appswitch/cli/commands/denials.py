@@ -23,10 +23,15 @@ def _rule_cell(row: Row) -> str:
     return f"{row['rule']} ({count:,} times)" if count > 1 else str(row["rule"])
 
 
+def _port_cell(row: Row) -> int | str:
+    """Return the port. Neither a DNS query nor a ping has one, but only a query has the name as its destination."""
+    return row["port"] or ("dns" if row.get("dns_name") == row["destination"] else "ping")
+
+
 #: The cells that `inspect` shares.
 CELLS: listing.Cells = {
     "SERVICE": lambda row: row.get("dns_name") or row["service"],
-    "PORT": lambda row: "dns" if row.get("dns_name") and not row["port"] else row["port"],
+    "PORT": _port_cell,
 }
 _COLUMNS = Columns(
     "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
@@ -65,11 +70,11 @@ COMMAND = Command(
     main,
     """
 A repeated denial has one line, with its latest time. `appswitch flows --verdict denied -f` shows each as it
-happens. For an allow list, the rule has the option that would allow it, and a denied DNS query has the port `dns`.
+happens. For an allow list, the rule has the option that would allow it. PORT may be `dns` or `ping`.
 While that program runs, the `appswitch allow` commands for the latest ones follow on standard error.
 Inside a sandbox, only that program's denials are listed.
 
 JSON: [{time (ISO 8601), client, service, destination, port, rule, program (id of the client), tags: [text], count,
-first (the time of the first), dns_name (of the destination, or null; port 0 is a DNS query), advice (that command,
-or null)}].""",
+first (the time of the first), dns_name (of the destination, or null), advice (that command, or null)}].
+Port 0 is a DNS query if destination is that name, and otherwise a ping.""",
 )

@@ -28,6 +28,8 @@ def _instance_cell(row: Row) -> str | None:
 
 def _port_cell(row: Row) -> str | None:
     """Format the port with its protocol. A lookup has no port: it shows as `dns`, unless the name does not exist."""
+    if row["protocol"] == "icmp":
+        return "ping"
     if not row["port"] and row["verdict"] == FAILED:
         return None
     is_lookup = not row["port"] and row["protocol"] == "udp"
@@ -76,7 +78,7 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "flows",
     "[OPTIONS]",
-    "List recent TCP connections and UDP conversations, allowed or not, oldest first.",
+    "List recent TCP connections, UDP conversations and pings, allowed or not, oldest first.",
     (
         Option(
             "--from", "CLIENT", "only from this client: its name, or its address if it has none; * matches any text"
@@ -91,6 +93,7 @@ COMMAND = Command(
     """
 Denied: policy forbade it. Refused: nothing accepted it. Failed: another error. Audit: an audit rule allowed it.
 A name that did not resolve is a failed flow without a port (0 in JSON); destination holds the name.
+A ping has the port 0 and the protocol icmp in JSON. Equal pings are recorded once a second.
 INSTANCE is the server's program and its host. SETUP is how long the switch took to answer the connect().
 --wide also shows the rules that allowed flows, and why a connection's data is copied. --follow may print a flow before
 that is known.

@@ -1,4 +1,4 @@
-"""Sets and reads two fields of a UDP socket's IP headers: the traffic class with its ECN mark, and the hop limit.
+"""Sets and reads two fields of a datagram socket's IP headers: the traffic class with its ECN mark, and the hop limit.
 
 IPv4 calls them TOS and TTL.
 """
@@ -12,10 +12,12 @@ from collections.abc import Iterable
 
 #: The hop limit of a new network namespace. A datagram that has it leaves with the default of the outer network.
 DEFAULT_HOP_LIMIT = 64
-#: The space for the control message with a received traffic class.
+#: The space for the control message with a received traffic class or hop limit.
 CONTROL_SIZE = socket.CMSG_SPACE(4)
 
+_IP_RECVTTL = 12
 _IP_RECVTOS = 13
+_IPV6_RECVHOPLIMIT = 51
 _IPV6_HOPLIMIT = 52
 _IPV6_RECVTCLASS = 66
 #: The level and number of each option, by address family.
@@ -67,3 +69,19 @@ def traffic_class_in(control: Iterable[ControlMessage]) -> int:
         if (level, kind) in _TRAFFIC_CLASS.values():
             return int.from_bytes(data, sys.byteorder)
     return 0
+
+
+def receive_hop_limit(sock: _socket.socket) -> None:
+    """Make recvmsg() return each datagram's hop limit, for `hop_limit_in`."""
+    if sock.family == socket.AF_INET:
+        sock.setsockopt(socket.IPPROTO_IP, _IP_RECVTTL, 1)
+    else:
+        sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_RECVHOPLIMIT, 1)
+
+
+def hop_limit_in(control: Iterable[ControlMessage]) -> int:
+    """Return the hop limit among a datagram's control messages, or the default."""
+    for level, kind, data in control:
+        if (level, kind) in _HOP_LIMIT_MESSAGE.values():
+            return int.from_bytes(data, sys.byteorder)
+    return DEFAULT_HOP_LIMIT

@@ -60,17 +60,24 @@ def check(
         return granting
     name = next(iter((*names, *from_hosts)), "")
     reason = NOT_LISTED
-    entry = show(address, port) if port else unpack(address)
+    entry = entry_for("", address, port)
     if name and not may_stand_for(address, exact=True):
         reason += ", and no name grants a local or reserved address"
     elif name:
         required = NameMatch.WILDCARD if may_stand_for(address, exact=False) else NameMatch.EXACT
         if granting := next((each for each in names if match(allowed, each, container, port) >= required), None):
             return granting
-        entry = f"{name}:{port}" if port else name
+        entry = entry_for(name, address, port)
         if allowed.match_name(name, port):
             reason += ", and a wildcard does not grant a private address"
     return Deny(denial_rule(entry, reason), OUTSIDE, outside=True, name=name)
+
+
+def entry_for(name: str, address: bytes, port: int) -> str:
+    """Return the entry for a destination: its name or else its address, with its port unless that is a ping's."""
+    if name:
+        return f"{name}:{port}" if port else name
+    return show(address, port) if port else unpack(address)
 
 
 def denial_rule(entry: str, reason: str = NOT_LISTED) -> str:

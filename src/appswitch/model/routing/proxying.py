@@ -15,7 +15,7 @@ from appswitch.model.options import no_proxy
 from appswitch.model.options.allow_list import NameMatch
 from appswitch.model.options.proxy import Proxies
 from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.routing.granting import Restriction, denial_rule
+from appswitch.model.routing.granting import Restriction, denial_rule, entry_for
 from appswitch.model.routing.results import ByProxy, Deny, Direct
 from appswitch.model.service import TCP
 
@@ -44,7 +44,7 @@ def choose_path(
     is_stand_in = stand_ins.is_stand_in(address)
     if is_stand_in and not name:  # only a range has allowed it
         return (
-            Deny(denial_rule(f"{names[0]}:{port}"), OUTSIDE, outside=True, name=names[0]) if names else STRAY_STAND_IN
+            Deny(denial_rule(entry_for(names[0], address, port)), OUTSIDE, outside=True, name=names[0]) if names else STRAY_STAND_IN
         )
     is_exempt = not is_stand_in and (
         is_link_local(address)  # the proxy would connect to its own host's, and return that host's credentials

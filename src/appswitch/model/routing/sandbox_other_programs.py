@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 from appswitch.model import domains
-from appswitch.model.address import show
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import DOMAIN, Identity
 from appswitch.model.policy.party import Party
@@ -45,10 +44,11 @@ class SandboxedClient(NamedTuple):
         """Return the denial of a program's port, with the entry that would allow it."""
         if self.restriction is None:
             return Deny(_NO_LIST, server.label)
-        if not server.name:
-            return Deny(granting.denial_rule(show(server.address or b"", port)), server.label)
-        name = server.name if domains.is_name(server.name) else f"{server.name}.{DOMAIN}"
-        return Deny(granting.denial_rule(f"{name}:{port}"), server.label, name=name)
+        name = server.name or ""
+        if name and not domains.is_name(name):
+            name = f"{name}.{DOMAIN}"
+        entry = granting.entry_for(name, server.address or b"", port)
+        return Deny(granting.denial_rule(entry), server.label, name=name)
 
     def _is_same_application(self, server: Party) -> bool:
         """Return whether both are parts of one application file. An included application has a name of its own."""

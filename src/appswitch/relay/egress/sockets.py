@@ -13,7 +13,6 @@ import errno
 import resource
 import select
 import socket
-import struct
 import time
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -27,7 +26,7 @@ from typing import Any
 from appswitch.dns.forward import Stats
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import credentials
-from appswitch.linux.sockets import ip_header, sockopt, udp_offload
+from appswitch.linux.sockets import icmp_errors, ip_header, sockopt, udp_offload
 from appswitch.relay.packets import batches
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
@@ -54,17 +53,10 @@ _REPORTED_ERRNOS = (
     errno.EPERM,
     errno.EMSGSIZE,
 )
-#: The start of struct sock_extended_err, from IP_RECVERR and IPV6_RECVERR: errno, origin, ICMP type and code, and MTU.
-_EXTENDED_ERROR = struct.Struct("=IBBBxI")
 #: By origin (ICMP, ICMPv6): the "unreachable" type, and its soft codes, which a connected socket ignores too.
 _ICMP_UNREACHABLE = {2: (3, (0, 1, 4, 5, 11, 12)), 3: (1, (0, 2, 3))}
 #: The origin, type and code of "time exceeded in transit".
 _TIME_EXCEEDED = ((2, 11, 0), (3, 3, 0))
-#: By origin: where the address of the error's sender is, in the socket address after struct sock_extended_err.
-_OFFENDER = {2: slice(20, 24), 3: slice(24, 40)}
-_ERROR_MESSAGES = ((socket.IPPROTO_IP, sockopt.IP_RECVERR), (socket.IPPROTO_IPV6, sockopt.IPV6_RECVERR))
-#: An ICMP error quotes no more of a datagram than this.
-_MAX_QUOTED = 1280
 
 #: A host and port, as sendto() takes them.
 Address = tuple[str, int]
@@ -271,22 +263,16 @@ class EgressSockets:
 
     def _read_errors(self, egress: EgressSocket) -> None:
         """Read the socket's error queue, and report "time exceeded" and the hard "unreachable" errors."""
-        for _ in range(_READS_PER_EVENT):
-            try:
-                quoted, ancillary, _, address = egress.sock.recvmsg(_MAX_QUOTED, 512, socket.MSG_ERRQUEUE)
-            except (OSError, ValueError):  # the queue is empty, or the socket was closed meanwhile
+        for error in icmp_errors.read(egress.sock, _READS_PER_EVENT):
+            if error.errno == errno.EMSGSIZE:
+                egress.reported_mtu = error.mtu
+            unreachable, soft_codes = _ICMP_UNREACHABLE.get(error.origin, (-1, ()))
+            if error.type == unreachable and error.code not in soft_codes:
+                self._on_unreachable(egress, error.destination, error.errno)
+            elif (error.origin, error.type, error.code) in _TIME_EXCEEDED:
+                self._on_time_exceeded(egress, error.destination, error.quoted, error.sender)
+            if egress not in self._open:  # the report has ended its last conversation
                 return
-            for level, kind, data in ancillary:
-                if (level, kind) not in _ERROR_MESSAGES:
-                    continue
-                code, origin, icmp_type, icmp_code, mtu = _EXTENDED_ERROR.unpack_from(data)
-                if code == errno.EMSGSIZE:
-                    egress.reported_mtu = mtu
-                unreachable, soft_codes = _ICMP_UNREACHABLE.get(origin, (-1, ()))
-                if icmp_type == unreachable and icmp_code not in soft_codes:
-                    self._on_unreachable(egress, address[:2], code)
-                elif (origin, icmp_type, icmp_code) in _TIME_EXCEEDED:
-                    self._on_time_exceeded(egress, address[:2], quoted, data[_OFFENDER[origin]])
 
     def close(self, egress: EgressSocket) -> None:
         if (timer := self._open.pop(egress, None)) is not None:
@@ -315,11 +301,9 @@ def _new_socket(v4: bool, uid: int | None) -> _socket.socket:
     family = socket.AF_INET if v4 else socket.AF_INET6
     sock = credentials.create_as(uid, partial(_socket.socket, family, _SOCKET_TYPE))
     try:
-        if v4:
-            sock.setsockopt(socket.IPPROTO_IP, sockopt.IP_RECVERR, 1)
-        else:
+        icmp_errors.receive_errors(sock)
+        if not v4:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-            sock.setsockopt(socket.IPPROTO_IPV6, sockopt.IPV6_RECVERR, 1)
     except BaseException:
         sock.close()
         raise

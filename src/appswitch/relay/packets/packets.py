@@ -240,12 +240,12 @@ def datagram_packet(four_tuple: FourTuple, payload: bytes = b"") -> Packet | Non
     return None if raw is None else parse(raw)
 
 
-def icmp(source: bytes, destination: bytes, message: bytes) -> bytes:
+def icmp(source: bytes, destination: bytes, message: bytes, hop_limit: int = _HOP_LIMIT) -> bytes:
     """Build an ICMP or ICMPv6 packet. The latter's checksum covers the addresses, so it is computed anew."""
     if len(source) == 4:
-        return _ip(source, destination, ICMP, message)
+        return _ip(source, destination, ICMP, message, hop_limit=hop_limit)
     checksum = internet_sum(_pseudo_header(source, destination, ICMPV6, len(message)) + message[:2] + message[4:])
-    return _ip(source, destination, ICMPV6, message[:2] + checksum.to_bytes(2, "big") + message[4:])
+    return _ip(source, destination, ICMPV6, message[:2] + checksum.to_bytes(2, "big") + message[4:], hop_limit=hop_limit)
 
 
 def deferred_checksum(packet: bytes, segment: int = 0) -> Unfinished:
@@ -292,14 +292,14 @@ def too_big(sent: FourTuple, mtu: int) -> bytes:
     """Build the ICMP error with which a router reports its MTU to a datagram's sender (RFC 1191; RFC 4443, 3.2)."""
     packet = datagram_packet(sent)
     assert packet is not None
-    return _icmp_error(packet, (3, 4), (2, 0), mtu)
+    return icmp_error(packet, (3, 4), (2, 0), mtu)
 
 
 def time_exceeded(sent: FourTuple, payload: bytes, router: bytes) -> bytes:
     """Build the ICMP error with which a router reports that a short datagram's hop limit has run out."""
     packet = datagram_packet(sent, payload)
     assert packet is not None
-    return _icmp_error(packet, (11, 0), (3, 0), sender=router)
+    return icmp_error(packet, (11, 0), (3, 0), sender=router)
 
 
 def refusal(packet: Packet) -> bytes | None:
@@ -339,10 +339,10 @@ def _is_unicast(address: bytes) -> bool:
 
 def _unreachable(packet: Packet, code4: int, code6: int) -> bytes:
     """Build a "destination unreachable" error that quotes the packet, with the ICMP or the ICMPv6 code."""
-    return _icmp_error(packet, (3, code4), (1, code6))
+    return icmp_error(packet, (3, code4), (1, code6))
 
 
-def _icmp_error(
+def icmp_error(
     packet: Packet, kind4: tuple[int, int], kind6: tuple[int, int], mtu: int = 0, sender: bytes = b""
 ) -> bytes:
     """Build an error that quotes the packet, with the type and code of ICMP or of ICMPv6."""
@@ -375,12 +375,12 @@ def _reset(packet: Packet) -> bytes | None:
     return _ip(packet.destination, packet.source, TCP, head[:16] + checksum.to_bytes(2, "big") + head[18:])
 
 
-def _ip(source: bytes, destination: bytes, protocol: int, body: bytes, traffic_class: int = 0) -> bytes:
+def _ip(source: bytes, destination: bytes, protocol: int, body: bytes, traffic_class: int = 0, hop_limit: int = _HOP_LIMIT) -> bytes:
     """Prepend an IPv4 or IPv6 header to `body`."""
     if len(source) == 16:
         first_word = 6 << 28 | traffic_class << 20
-        return struct.pack("!IHBB", first_word, len(body), protocol, _HOP_LIMIT) + source + destination + body
-    head = struct.pack("!BBHHHBBH", 0x45, traffic_class, 20 + len(body), 0, 0, _HOP_LIMIT, protocol, 0)
+        return struct.pack("!IHBB", first_word, len(body), protocol, hop_limit) + source + destination + body
+    head = struct.pack("!BBHHHBBH", 0x45, traffic_class, 20 + len(body), 0, 0, hop_limit, protocol, 0)
     head += source + destination
     return head[:10] + internet_sum(head).to_bytes(2, "big") + head[12:] + body
 

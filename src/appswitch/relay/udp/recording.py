@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from appswitch.linux.events import clock
 from appswitch.model.address import unpack
+from appswitch.model.routing.ping import SERVERS_POLICY
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import UDP, Service
@@ -56,7 +57,7 @@ class ConversationRecorder:
 
     def refused_remotely(self, program: RelayProgram, packet: Packet, reason: Reason) -> None:
         if reason is Reason.POLICY:
-            self._outcomes.add(self._flow(program, packet).denied("the policy of the server's host"))
+            self._outcomes.add(self._flow(program, packet).denied(SERVERS_POLICY))
         elif reason is Reason.PORT:
             assert program.identity is not None
             vip, _ = vip_and_destination(program.identity, table_form(packet.destination))

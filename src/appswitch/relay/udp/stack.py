@@ -38,6 +38,8 @@ from appswitch.relay.other_hosts.peer_relays import PeerRelays
 from appswitch.relay.other_hosts.refusal_leases import RefusalLeases
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets.packets import Packet
+from appswitch.relay.ping.other_hosts import MARKER as PING_MARKER
+from appswitch.relay.ping.requests import Pings
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.kept_sockets import KeptSockets
 from appswitch.relay.recovery.reopening import Reopening
@@ -125,7 +127,9 @@ class UdpStack:
             lambda program, sock: self.containers.on_bind(program, sock),
             owner_for,
         )
-        self.containers: ContainerHooks = containers(self._context(kept))
+        context = self._context(kept)
+        self.containers: ContainerHooks = containers(context)
+        self.pings = Pings(context, self._programs, self._relays, self.containers)
         self._create_routing()
 
     def _create_flow_table(self, run_dir: str) -> None:
@@ -309,6 +313,8 @@ class UdpStack:
             self.gateways.on_dns_answer(received)
         elif received.kind == ASK and received.payload.startswith(refusal_lease.MARKER):
             self._leases.on_datagram(received, address)
+        elif received.kind in (ASK, TELL) and received.payload.startswith(PING_MARKER):
+            self.pings.queries.on_datagram(received, address)
         elif received.kind != TELL:  # TELL is the answer to one of this relay's queries
             self._remote.on_datagram(received, address, time.monotonic())
         elif received.payload.startswith(socket_queries.MARKER):
@@ -379,6 +385,7 @@ class UdpStack:
         """Drop all state of a program that has ended. Call this before its descriptors are closed."""
         self._bound_ports.detach(program)
         self.containers.detach(program)
+        self.pings.detach(program)
         self._loopback.detach(program)
         self._route_cache.clear()
         self.fast_paths.pop(program.id, None)

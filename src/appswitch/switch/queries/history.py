@@ -19,7 +19,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import HistoryQuery, ListEvents, ListFlows
 from appswitch.linux.events import clock
 from appswitch.model.apps.app_tags import aliases
-from appswitch.model.service import PROTOCOLS
+from appswitch.model.service import ICMP, PROTOCOLS
 from appswitch.model.telemetry.event import KINDS, Event
 from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, Flow, matches
 from appswitch.switch.api import documents
@@ -32,6 +32,7 @@ from appswitch.table.telemetry import flows as flow_files
 from appswitch.table.telemetry.history import Reading
 from appswitch.text.annotated import schema_of
 
+_PROTOCOLS = PROTOCOLS | {ICMP: "icmp"}
 #: Defaults for the keys that hosts of older versions do not send: `dns_name` up to 0.2.0, and `copied` up to 0.7.0.
 _DEFAULTS = {"dns_name": None, "copied": None}
 #: The document that each row of a listing is.
@@ -69,7 +70,7 @@ def flows(view: View, table: Table, query: ListFlows) -> Row:
         if flow.verdict not in verdicts or not matches(client, *aliases(flow.client)) or not matches(service, *names):
             return None
         host = view.host if flow.host == "" else flow.host
-        row = flow._asdict() | {"client_host": view.host, "host": host, "protocol": PROTOCOLS[flow.protocol]}
+        row = flow._asdict() | {"client_host": view.host, "host": host, "protocol": _PROTOCOLS[flow.protocol]}
         return row | {"dns_name": dns_name}
 
     def read_local(request: HistoryQuery) -> Row:

@@ -10,11 +10,12 @@ import time
 from collections.abc import Callable
 from functools import lru_cache
 
-from appswitch.model.address import show, unpack
+from appswitch.model.address import unpack
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.granting import entry_for
 from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, GoOutside, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.model.telemetry.flow import ONLY_IPV4, REFUSED, Flow, to_instance
@@ -53,7 +54,7 @@ class Outcomes(Recorder):
             self.add(flow.to_part(service).denied(rule), started_at)
         program = (flow.program or 0) if flow else program
         _store_denial(self._table, client, program, service, to, rule, name)
-        self.reports.send(program, client, f"{name}:{to[1]}" if name else show(*to), rule)
+        self.reports.send(program, client, entry_for(name, *to), rule)
 
     def denied_lookup(self, client: Identity, program: int, name: str, rule: str, *, audit: bool = False) -> None:
         """Store the denial of a DNS query, or what would be one without `audit`. Its destination is the name."""
@@ -78,15 +79,15 @@ class Outcomes(Recorder):
             for row, verdict in zip(decision.instances, decision.verdicts, strict=True):
                 self.audit(verdict, decision.client, program, row.label, (decision.destination, to[1]))
             if decision.unenforced is not None:
-                self._audit_denial(decision.unenforced, decision.client, program, to)
+                self.audit_denial(decision.unenforced, decision.client, program, to)
         elif isinstance(decision, GoOutside):
             service = decision.service if isinstance(decision, ByEngine) else ""
             name = decision.names[-1] if decision.names else ""
             self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to, name)
             if decision.unenforced is not None:
-                self._audit_denial(decision.unenforced, decision.client, program, decision.listed_as or to)
+                self.audit_denial(decision.unenforced, decision.client, program, decision.listed_as or to)
 
-    def _audit_denial(self, denial: Deny, client: Party, program: int, to: _Address) -> None:
+    def audit_denial(self, denial: Deny, client: Party, program: int, to: _Address) -> None:
         """Store what an audited allow list would have denied."""
         _store_audit(int(time.monotonic()), self._table, client, program, denial.service, to, denial.rule, denial.name)
 

@@ -15,7 +15,7 @@ const cells = (flow) => [
   clock(flow.time),
   flow.client,
   !flow.service && flow.dns_name ? `${flow.dns_name} (${flow.destination})` : target(flow),
-  flow.port ? `${flow.port}/${flow.protocol}` : "DNS",
+  flow.port ? `${flow.port}/${flow.protocol}` : flow.protocol === "icmp" ? "ping" : "DNS",
   flow.host ?? "",
   flow.verdict,
   verdictColor(flow.verdict) || flow.verdict === "audit" ? (flow.rule ?? "") : duration(flow.setup_us),

@@ -1,4 +1,4 @@
-"""Carries a container's UDP, DNS, multicast and ping over its engine's network. Start with `extension.py`.
+"""Carries a container's UDP, DNS and multicast over its engine's network. Start with `extension.py`.
 
 A container's devices imitate its engine's (`launch/engine_devices.py`), but lead to the relay. So
 the relay acts for the container in the engine namespace, which has the real devices.
@@ -11,6 +11,5 @@ loopback. While firewall rules may check a socket's creator, `container_users.py
 to the virtual IP.
 
 **A DNS query** may go to the engine's server before the service table answers it (`engine_first.py`).
-
-**A ping** is forwarded by `pings.py`. `neighbours.py` applies policy to it, and to a DNS server that a container chose.
+`neighbours.py` applies policy to a DNS server that a container chose.
 """

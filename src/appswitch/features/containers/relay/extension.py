@@ -11,7 +11,6 @@ from appswitch.features.containers.relay.engine_ports import EnginePorts
 from appswitch.features.containers.relay.multicast import Multicast
 from appswitch.features.containers.relay.neighbour_names import NeighbourNames
 from appswitch.features.containers.relay.neighbours import Neighbours
-from appswitch.features.containers.relay.pings import Pings
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import unpack
 from appswitch.model.containers.engine_namespace import EngineNamespace
@@ -32,7 +31,6 @@ class ContainerRelay(ContainerHooks):
         self._stats = context.stats
         self._bound_ports = context.bound_ports
         self._neighbours = Neighbours(context.table, context.routes, context.outcomes)
-        self._pings = Pings(context.loop, self._neighbours)
         self._engine_ports = EnginePorts(
             context.loop,
             context.stats,
@@ -81,7 +79,6 @@ class ContainerRelay(ContainerHooks):
         self._engine_ports.reconcile(program, ())
         self._multicast.detach(program)
         self._conversations.detach(program)
-        self._pings.detach(program)
 
     # ---- Packets ----
 
@@ -89,8 +86,8 @@ class ContainerRelay(ContainerHooks):
         self._multicast.on_packet(program, packet)
         return program.has_multicast
 
-    def forward_packet(self, program: RelayProgram, packet: Packet) -> bool:
-        return self._pings.forward(program, packet)
+    def engine_address(self, program: RelayProgram, vip: bytes) -> bytes | None:
+        return self._neighbours.engine_address(program, vip)
 
     # ---- New conversations ----
 

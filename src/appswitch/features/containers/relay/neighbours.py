@@ -1,4 +1,4 @@
-"""Decides whether a container may send a DNS query or a ping to an address over its engine's network.
+"""Decides whether a container may send a DNS query to an address over its engine's network.
 
 The engine is Docker or Podman. An engine namespace is the network namespace that it made for a container, and an
 attachment is that container's address on one network.
@@ -35,7 +35,7 @@ class Neighbours:
         if identity is None or is_loopback(address):
             return None
         is_virtual_ip = self._table.names_of(address) is not None
-        target = self._engine_address(program, address) if is_virtual_ip else address
+        target = self.engine_address(program, address) if is_virtual_ip else address
         if target is None:
             return None
         caller = program.caller
@@ -47,7 +47,7 @@ class Neighbours:
             self._outcomes.denied(identity, decision.service, (address, port), decision.rule)
         return decision
 
-    def _engine_address(self, program: RelayProgram, vip: bytes) -> bytes | None:
+    def engine_address(self, program: RelayProgram, vip: bytes) -> bytes | None:
         """Return the IPv4 address of a container of this host with that virtual IP, on a network that both are on."""
         own = self._table.engine_namespaces.of(program.container)
         if own is None:
