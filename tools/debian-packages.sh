@@ -28,6 +28,7 @@ nodejs          node
 npm             npm
 curl            curl
 iproute2        ip
+iputils-ping    ping
 nftables        nft
 iptables        iptables
 wireguard-tools wg

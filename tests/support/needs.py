@@ -40,6 +40,7 @@ PACKAGES = {
     "systemd-analyze": "systemd",
     "curl": "curl",
     "ip": "iproute2",
+    "ping": "iputils-ping",
     "tc": "iproute2",
     "ps": "procps",
     "pgrep": "procps",

@@ -25,7 +25,7 @@ IMPOSSIBLE = (
     ),
     Impossible("SCTP, one-to-many; DCCP", "socket()", "ESOCKTNOSUPPORT", ("SCTP, one-to-many", "DCCP")),
     Impossible(
-        "raw sockets (`traceroute -I`, `ping` where it has no ICMP sockets)",
+        "raw sockets (BusyBox's `ping`, `nmap -sS`)",
         "socket()",
         "EPERM",
         ("raw", "raw, IPv6"),

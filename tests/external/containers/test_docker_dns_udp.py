@@ -274,3 +274,19 @@ def test_ping(docker: Machine) -> None:
         assert probe(docker, "client", f"ping {API}") == ["EHOSTUNREACH"]
     with denying(docker, "client", "api", ", port = 7"):
         assert probe(docker, "client", f"ping {API}") == [API]
+
+
+@pytest.mark.security
+def test_ping_follows_the_policy_for_connections(docker: Machine) -> None:
+    api, other_network = vip(docker, "api.shop"), vip(docker, "db.blog")
+    assert probe(docker, "client", f"ping {other_network}") == ["EHOSTUNREACH"]
+    rule = '[[rule]]\nfrom = { name = "client" }\nto = { name = "api", port = 7 }\naction = "allow"\n'
+    (docker.folder / "port.toml").write_text(f'default = "deny"\n{rule}')
+    (docker.folder / "none.toml").write_text('default = "group"\n')
+    docker.sh("appswitch policy apply port.toml")
+    try:
+        pings = (f"ping {address}" for address in (API, api, DB, GATEWAY))
+        assert probe(docker, "client", *pings) == [API, api, "EHOSTUNREACH", "EHOSTUNREACH"]
+    finally:
+        docker.sh("appswitch policy apply none.toml")
+    assert f"{GATEWAY} ping" in " ".join(docker.sh("appswitch denials").split())

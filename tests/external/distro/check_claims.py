@@ -140,7 +140,7 @@ def test_only_the_listed_kinds_of_sockets_exist(ann: User) -> None:
         "create(AF_UNIX, SOCK_SEQPACKET)": ("done", "done"),
         "create(AF_NETLINK, SOCK_RAW)": ("done", "done"),
         "create(AF_ALG, SOCK_SEQPACKET)": ("done", "done"),
-        "create(AF_INET, SOCK_DGRAM, IPPROTO_ICMP)": ("done", "EACCES"),
+        "create(AF_INET, SOCK_DGRAM, IPPROTO_ICMP)": ("done", "done"),
         "create(AF_INET, SOCK_DGRAM, IPPROTO_UDPLITE)": ("done", "done"),
         "create(AF_INET, SOCK_STREAM, IPPROTO_MPTCP)": ("done", "EPROTONOSUPPORT"),
         "create(AF_CAN, SOCK_RAW, CAN_RAW)": ("done", "EAFNOSUPPORT"),
@@ -157,15 +157,18 @@ def test_raw_sockets_are_refused_even_in_a_nested_namespace(ann: User) -> None:
     ann.compare(nested, f"{RUN} {nested}", outcomes)
 
 
-def test_broadcast_multicast_and_ping_reach_no_other_program(ann: User) -> None:
+def test_broadcast_and_multicast_reach_no_other_program(ann: User) -> None:
     to_host = {
-        f"ping('{WEB_SERVER}')": "EACCES",
         f"udp('255.255.255.255', {ON_ALL_ADDRESSES})": "ENETUNREACH",
         f"udp('239.1.2.3', {ON_ALL_ADDRESSES})": "timed out",
     }
     to_program = {f"udp('web', {UNPUBLISHED})": "done", f"udp('239.1.2.3', {UNPUBLISHED})": "timed out"}
     ann.expect(NATIVE, dict.fromkeys(to_host, "done"))
     ann.expect(RUN, to_host | to_program)
+
+
+def test_ping_reaches_the_outside_and_other_programs(ann: User) -> None:
+    ann.expect(RUN, {f"ping('{WEB_SERVER}')": "done", "ping('web')": "done"})
 
 
 def test_udp_lite_stays_in_the_programs_namespace(ann: User) -> None:

@@ -178,7 +178,7 @@ def test_native_tcp_is_refused_at_once(web: Any, family: int, address: str) -> N
             sock.connect((address, port))
 
 
-def test_ping_is_refused_at_once(web: Any) -> None:
+def test_a_ping_without_an_identity_is_refused_at_once(web: Any) -> None:
     with web.socket(V4, socket.SOCK_RAW, socket.IPPROTO_ICMP) as sock:
         sock.sendto(bytes([8, 0, 0xF7, 0xFF, 0, 0, 0, 0]), ("192.0.2.1", 0))
         assert sock.recv(1000)[20:22] == b"\3\1"

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 
-from appswitch.features.containers.relay import loopback_clients, pings
+from appswitch.features.containers.relay import loopback_clients
 from appswitch.header.datagram import NOBODY
 from appswitch.linux.arch import NR
 from appswitch.linux.isolation.landlock import ACCESS_NET_CONNECT_TCP
@@ -17,6 +17,8 @@ from appswitch.model.service import listener_path
 from appswitch.relay import dont_fragment
 from appswitch.relay.dns import searches
 from appswitch.relay.other_hosts import returned_datagrams
+from appswitch.relay.packets import packets
+from appswitch.relay.ping import forwarding
 from appswitch.relay.recovery import open_queries
 from appswitch.table.connections import option_sets
 from appswitch.table.telemetry import history
@@ -201,21 +203,19 @@ def test_a_thread_whose_interrupted_connect_was_evicted_gets_no_result_of_anothe
     assert list(map(lost.take_connect, calls)) == [None, 101, 102]
 
 
-def test_an_evicted_ping_gets_replies_again_after_its_next_request(monkeypatch):
-    monkeypatch.setattr(pings, "MAX_TARGETS", 2)
-    forwarder, container = pings.Pings(Mock(), Mock(route=lambda _, address, *__: address)), Mock()
-    pinger = pings._Pinger(Mock(proto=pings.ICMP, family=socket.AF_INET), Mock())
-    forwarder._pingers[container, pings.ICMP] = pinger
-
-    def answered_after_pinging(*hosts):
-        for host in hosts:
-            addresses = {"source": bytes([192, 0, 2, 9]), "destination": bytes([192, 0, 2, host])}
-            assert forwarder.forward(container, Mock(protocol=pings.ICMP, transport=b"\x08" + bytes(7), **addresses))
-        replies = [(b"\x45" + bytes(27), (f"192.0.2.{host}", 0)) for host in (1, 2, 3)]
-        pinger.sock.recvfrom.side_effect = [*replies, BlockingIOError]
-        container.write.reset_mock()
-        forwarder._on_reply(container, pinger, 0)
-        return [call.args[0][15] for call in container.write.call_args_list]  # the source address's last byte
-
-    assert answered_after_pinging(1, 2, 3) == [2, 3]
-    assert answered_after_pinging(1) == [1, 3]
+def test_only_the_latest_pings_get_replies(monkeypatch):
+    monkeypatch.setattr(forwarding, "MAX_REQUESTS", 2)
+    sock, program = Mock(proto=packets.ICMP, family=socket.AF_INET, type=socket.SOCK_DGRAM), Mock()
+    monkeypatch.setattr(forwarding, "_new_socket", lambda *_: sock)
+    loop = Mock()
+    forwarder = forwarding.EchoForwarder(loop)
+    for host in (1, 2, 3):
+        address = bytes([192, 0, 2, host])
+        forwarder.send(
+            program, packets.parse(packets.icmp(bytes([192, 0, 2, 9]), address, b"\x08" + bytes(7))), address
+        )
+    replies = [(bytes(7) + bytes([host]), [], 0, (f"192.0.2.{host}", 0)) for host in (1, 2, 3)]
+    sock.recvmsg.side_effect = [*replies, BlockingIOError]
+    on_events = loop.watch.call_args.args[2]
+    on_events(0)
+    assert [call.args[0][15] for call in program.write.call_args_list] == [2, 3]  # the source address's last byte

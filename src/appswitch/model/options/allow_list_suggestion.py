@@ -66,9 +66,10 @@ def suggest(flows: Sequence[Row], denials: Sequence[Row], lookups: Lookups) -> t
     # A name cannot allow a connect that came before its lookup, so that one needs the address as well.
     used += [entry for row in audited if row["port"] and not row["dns_name"] for entry in _entries(row, {}, {})]
     with_ports = {entry.target for entry in used}
-    used += [entry for row in audited if not row["port"] for entry in _name(row) if entry.target not in with_ports]
+    portless = [entry for row in audited if not row["port"] for entry in _without_port(row)]
+    used += [entry for entry in portless if entry.target not in with_ports]
     blocked = [row for row in denials if not is_audited(row)]
-    denied = [entry for row in blocked for entry in (_entries(row, {}, {}) if row["port"] else _name(row))]
+    denied = [entry for row in blocked for entry in (_entries(row, {}, {}) if row["port"] else _without_port(row))]
     allowed = dict.fromkeys(_texts(used))
     return list(allowed), [text for text in _texts(denied) if text not in allowed]
 
@@ -85,11 +86,13 @@ def _entries(row: Row, lookups: Lookups, named: Mapping[tuple[str, str], str | N
             yield allow_list.parse_entry(target)._replace(ports=ports)
 
 
-def _name(lookup: Row) -> Iterator[AllowEntry]:
-    """Yield the entry for a lookup. A program chooses the name, so it must not become a wildcard or a range."""
+def _without_port(row: Row) -> Iterator[AllowEntry]:
+    """Yield the entry for a lookup or a ping. A program chooses the name, so it must not become a wildcard or range."""
     with suppress(ValueError):
-        if domains.is_name(lookup["destination"]):
-            yield allow_list.parse_entry(lookup["destination"])
+        if row["dns_name"] != row["destination"]:  # a ping
+            yield from (entry._replace(ports=()) for entry in _entries(row, {}, {}))
+        elif domains.is_name(row["destination"]):
+            yield allow_list.parse_entry(row["destination"])
 
 
 def _texts(entries: Sequence[AllowEntry]) -> list[str]:

@@ -44,7 +44,9 @@ def choose_path(
     is_stand_in = stand_ins.is_stand_in(address)
     if is_stand_in and not name:  # only a range has allowed it
         return (
-            Deny(denial_rule(entry_for(names[0], address, port)), OUTSIDE, outside=True, name=names[0]) if names else STRAY_STAND_IN
+            Deny(denial_rule(entry_for(names[0], address, port)), OUTSIDE, outside=True, name=names[0])
+            if names
+            else STRAY_STAND_IN
         )
     is_exempt = not is_stand_in and (
         is_link_local(address)  # the proxy would connect to its own host's, and return that host's credentials

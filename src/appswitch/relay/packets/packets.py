@@ -245,7 +245,9 @@ def icmp(source: bytes, destination: bytes, message: bytes, hop_limit: int = _HO
     if len(source) == 4:
         return _ip(source, destination, ICMP, message, hop_limit=hop_limit)
     checksum = internet_sum(_pseudo_header(source, destination, ICMPV6, len(message)) + message[:2] + message[4:])
-    return _ip(source, destination, ICMPV6, message[:2] + checksum.to_bytes(2, "big") + message[4:], hop_limit=hop_limit)
+    return _ip(
+        source, destination, ICMPV6, message[:2] + checksum.to_bytes(2, "big") + message[4:], hop_limit=hop_limit
+    )
 
 
 def deferred_checksum(packet: bytes, segment: int = 0) -> Unfinished:
@@ -375,7 +377,9 @@ def _reset(packet: Packet) -> bytes | None:
     return _ip(packet.destination, packet.source, TCP, head[:16] + checksum.to_bytes(2, "big") + head[18:])
 
 
-def _ip(source: bytes, destination: bytes, protocol: int, body: bytes, traffic_class: int = 0, hop_limit: int = _HOP_LIMIT) -> bytes:
+def _ip(
+    source: bytes, destination: bytes, protocol: int, body: bytes, traffic_class: int = 0, hop_limit: int = _HOP_LIMIT
+) -> bytes:
     """Prepend an IPv4 or IPv6 header to `body`."""
     if len(source) == 16:
         first_word = 6 << 28 | traffic_class << 20

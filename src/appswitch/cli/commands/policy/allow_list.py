@@ -14,6 +14,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, ListDenials, ListFlows, ManagePolicy
 from appswitch.model.capabilities import ALLOW_LISTS
 from appswitch.model.options import allow_list_suggestion as lists
+from appswitch.model.options.allow_list import is_network, split_ports
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.table.telemetry.denials import MAX_DENIALS
 from appswitch.text.diagnostics import one_line
@@ -33,16 +34,18 @@ class SuggestedList(NamedTuple):
         lines = [f"# The outside destinations that program {one_line(self.program)} has used."]
         lines += [f"# Warning: {one_line(warning)}" for warning in self.warnings]
         for entry in self.entries:
-            lines.append(entry if ":" in entry else f"{entry}  # {_lookup_note(entry)}")
+            lines.append(entry if split_ports(entry)[1] else f"{entry}  # {_lookup_note(entry)}")
         if self.denied:
             lines += ["", "# Its list denied these. Remove the # to allow one.", *(f"# {each}" for each in self.denied)]
         return "\n".join(lines) + "\n"
 
 
 def _lookup_note(name: str) -> str:
-    """Return the comment for a name that the program has looked up, but not connected to."""
+    """Return the comment for a destination that the program has looked up or pinged, but not connected to."""
     if name.startswith("_"):
         return "a service record, by which it finds servers: needs no ports"
+    if is_network(name):
+        return "only pinged: this allows all its ports, so remove it if the program works without it"
     return "only looked up: add its ports, or remove it if the program works without it"
 
 
