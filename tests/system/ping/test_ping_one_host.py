@@ -67,7 +67,7 @@ def test_iputils_under_each_generator(host, pinger_on, generator):
     destinations = f"localhost ::1 {generator} six {GIT4} {GIT6}"
     script = f"for to in {destinations}; do {need('ping')} -n -c1 -w30 $to || exit; done"
     assert host.check(["sh", "-c", script], options=options, user=user, status=0).stdout.count(" 1 received") == 6
-    denied = host.check(["ping", "-n", "-c1", "six"], options=options, tags=["group=guests"], user=user, status=1)
+    denied = host.check(["ping", "-n", "-c1", generator], options=options, tags=["group=guests"], user=user, status=1)
     assert "Packet filtered" in denied.stdout
 
 

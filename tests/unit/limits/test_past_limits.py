@@ -207,7 +207,7 @@ def test_only_the_latest_pings_get_replies(monkeypatch):
     monkeypatch.setattr(forwarding, "MAX_REQUESTS", 2)
     sock, program = Mock(proto=packets.ICMP, family=socket.AF_INET, type=socket.SOCK_DGRAM), Mock()
     monkeypatch.setattr(forwarding, "_new_socket", lambda *_: sock)
-    loop = Mock()
+    loop = Mock(now=lambda: 0.0)
     forwarder = forwarding.EchoForwarder(loop)
     for host in (1, 2, 3):
         address = bytes([192, 0, 2, host])

@@ -8,7 +8,7 @@ from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model.address import unpack
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.ping import MayPing
-from appswitch.model.routing.results import Deny, GoOutside
+from appswitch.model.routing.results import ByEngine, Deny, Direct
 from appswitch.model.service import ICMP
 from appswitch.model.telemetry.flow import AUDIT, Flow
 from appswitch.relay.packets.packets import Packet, table_form
@@ -43,7 +43,7 @@ class PingRecorder:
             flow = flow._replace(verdict=AUDIT, rule=allowed.unenforced.rule)
         self._outcomes.add(flow)
 
-    def forwarded(self, program: RelayProgram, request: Packet, decision: GoOutside) -> None:
+    def forwarded(self, program: RelayProgram, request: Packet, decision: Direct | ByEngine) -> None:
         if (flow := self._new_flow(program, request, decision.verdict)) is not None:
             self._outcomes.audit_decision(decision, program.id, (table_form(request.destination), 0))
             self._outcomes.add(flow.decided(decision))

@@ -77,8 +77,10 @@ class Pings:
 
     def _to_name(self, program: RelayProgram, request: Packet, to: PingedName) -> None:
         decision = self._names.for_program(program, to)
-        if isinstance(decision, Deny) or not decision:
-            self._reject(program, request, decision or Refuse(NO_OWNER))
+        if isinstance(decision, Deny):
+            self._reject(program, request, decision)
+        elif not decision:
+            self._reject(program, request, Refuse(NO_OWNER))
         elif self._is_taken_by_fault(program, request):
             return
         elif local := next((each for each in decision if not each.server.host), None):
