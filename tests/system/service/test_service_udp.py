@@ -10,6 +10,7 @@ import pytest
 
 from support.program import wait_until
 from support.switch import Row, Switch
+from system.ping.using import PINGING
 from system.service.acting import Actor
 from system.service.loads import status
 from system.service.udp import HELP
@@ -278,3 +279,10 @@ def test_sockets_survive_the_relay(shared: Switch, udp_actor: Start) -> None:
     os.kill(relay, signal.SIGKILL)
     assert client("hear(c, b'!')")
     assert [row["protocol"] for row in shared.services("udp-survivor")] == ["udp"]
+
+
+def test_ping_reaches_localhost_and_a_running_program(actor: Start) -> None:
+    actor("pinged")("None")
+    client = actor()
+    client(PINGING)
+    assert client("[ping('127.0.0.1'), ping('::1'), ping('pinged')]") == ["reply"] * 3

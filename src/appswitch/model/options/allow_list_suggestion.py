@@ -89,10 +89,10 @@ def _entries(row: Row, lookups: Lookups, named: Mapping[tuple[str, str], str | N
 def _without_port(row: Row) -> Iterator[AllowEntry]:
     """Yield the entry for a lookup or a ping. A program chooses the name, so it must not become a wildcard or range."""
     with suppress(ValueError):
-        if row["dns_name"] != row["destination"]:  # a ping
-            yield from (entry._replace(ports=()) for entry in _entries(row, {}, {}))
-        elif domains.is_name(row["destination"]):
+        if domains.is_name(row["destination"]):
             yield allow_list.parse_entry(row["destination"])
+        elif row["dns_name"] != row["destination"] and pack(row["destination"]):  # a ping, which has an address
+            yield from (entry._replace(ports=()) for entry in _entries(row, {}, {}))
 
 
 def _texts(entries: Sequence[AllowEntry]) -> list[str]:
