@@ -22,9 +22,21 @@ ADDED_SUFFIX = "-added"
 FileIds = dict[str, tuple[int, int] | None]
 
 
-def hosts(text: bytes, hostname: str, address: str) -> bytes:
-    """Return a program's hosts(5) file, given the host's."""
+def hosts(text: bytes, hostname: str, address: str, machine: tuple[str, str] | None = None) -> bytes:
+    """Return a program's hosts(5) file, given the host's.
+
+    For a program with a hostname of its own, `machine` has the host's name and the program's virtual IP. If that name
+    stands for loopback, it gets the virtual IP, at which other programs of the same name listen when they bind it.
+    """
+    if machine is not None and _is_listed_at_loopback(text, machine[0]):
+        text = with_hostname(text, *machine)
     return with_hostname(_without_links(text), hostname, address)
+
+
+def _is_listed_at_loopback(text: bytes, hostname: str) -> bool:
+    name = hostname.lower().encode()
+    lines = (line.partition(b"#")[0].split() for line in text.lower().splitlines() if name in line)
+    return any(name in fields[1:] and (fields[0].startswith(b"127.") or fields[0] == b"::1") for fields in lines)
 
 
 def _without_links(text: bytes) -> bytes:
@@ -81,13 +93,15 @@ def _is_same_host(name: bytes, other: bytes) -> bool:
     return name == other or name.startswith(other + b".") or other.startswith(name + b".")
 
 
-def install(resolv_conf: str, private_dir: str, hostname: str, address: str) -> None:
+def install(
+    resolv_conf: str, private_dir: str, hostname: str, address: str, machine: tuple[str, str] | None = None
+) -> None:
     """Mount over resolv.conf, hosts and if need be nsswitch.conf in this mount namespace, if the host has them.
 
     `private_dir` is a directory that the program does not need. A tmpfs for its own files is mounted over it.
     """
     host_ids, sources = file_ids(), {RESOLV_CONF: resolv_conf}
-    texts = {HOSTS: hosts(read(HOSTS), hostname, address)}
+    texts = {HOSTS: hosts(read(HOSTS), hostname, address, machine)}
     if (composed := nsswitch.for_programs(original := nsswitch.read())) != original:
         texts[nsswitch.path()] = composed
     try:

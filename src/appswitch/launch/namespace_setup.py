@@ -131,13 +131,14 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
     for name, value in host_values:
         _write_sysctl(name, value, needed=False)
     program_namespace = populate(plan)
+    machine = (os.uname().nodename, plan.addresses[0]) if plan.hostname_address else None
     if plan.hostname:
         with _step(f"set the hostname to {plan.hostname}", "leave --hostname out"):
             namespace.set_hostname(plan.hostname)
             _list_on_loopback(plan.hostname_address)
     own_address = plan.hostname_address or plan.addresses[0]
     with _step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
-        host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, own_address)
+        host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, own_address, machine)
     if plan.private_dir:
         root_files.install(copies, plan.private_dir)
         with suppress(OSError):  # most programs work without their user's name

@@ -70,8 +70,9 @@ class Renewal:
         name = os.path.basename(target)
         text = self._texts[target]
         if target == HOSTS:
-            address = entry.own_address or unpack(entry.identity.vip)
-            text = host_files.hosts(text, entry.hostname or self._hostname, address)
+            vip = unpack(entry.identity.vip)
+            machine = (self._hostname, vip) if entry.own_address else None
+            text = host_files.hosts(text, entry.hostname or self._hostname, entry.own_address or vip, machine)
         elif target in (accounts.PASSWD, accounts.GROUP):
             text = accounts.extended(text, _read(folder, name + host_files.ADDED_SUFFIX))
         else:
