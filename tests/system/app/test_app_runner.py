@@ -144,6 +144,13 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     assert "\x1b" not in shop.app("logs").stdout
 
 
+@pytest.mark.slow
+def test_a_parts_terminal_has_a_type_even_if_the_environment_has_none(folder):
+    shop = folder("curses", '[plain]\nonce = "printenv TERM"\n[own]\nonce = "printenv TERM"\nenv = { TERM = "vt100" }')
+    output = shop.app("up").stdout
+    assert sorted(re.findall(r"(\w+) +\| (\w+)", output)) == [("own", "vt100"), ("plain", "xterm")]
+
+
 @pytest.mark.extended
 def test_ps_shows_the_link_of_a_part_under_exec(folder):
     shop = folder("byhand", '[web]\nrun = "SERVE 5173"\nopen = 5173\n[db]\nrun = "SERVE 6379"')

@@ -32,6 +32,8 @@ from appswitch.model.states import FAILING
 _FLUSH_DELAY, _PROMPT_DELAY = 1.0, 0.1
 #: Limits the reads after an exit, because a leftover process may keep writing.
 _MAX_FINAL_READS = 256
+#: The type of the pseudo-terminal if the environment has none, as at boot. Programs that use curses exit without one.
+_DEFAULT_TERM = "xterm"
 
 
 class PartProcess:
@@ -61,7 +63,7 @@ class PartProcess:
             undo.callback(os.close, self._output_fd)
             with open(writer, "wb") as output:
                 stdin = subprocess.PIPE if open_stdin else subprocess.DEVNULL
-                self._popen = command.start(arguments, folder, env, stdin, output)
+                self._popen = command.start(arguments, folder, {"TERM": _DEFAULT_TERM, **env}, stdin, output)
             undo.callback(self._popen.wait)
             undo.callback(self._popen.kill)
             self._pidfd = os.pidfd_open(self._popen.pid)
