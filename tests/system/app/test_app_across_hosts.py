@@ -55,6 +55,10 @@ def assert_each_worker_is_reached(lab, a, b):
 def test_a_server_calls_back_each_worker_and_each_host_runs_its_step(hosts, folder_on):
     lab, a, b = pair(hosts, folder_on, WORKERS)
     assert_each_worker_is_reached(lab, a, b)
+    lab[0].cli("wait", "w-a-1", "w-a-2:8793", "w-b-1:8793", "w-b-2")
+    # The application has this port, but the instance does not.
+    assert "on 8793, but not on 8080" in lab[0].control("wait", "--timeout=0", "w-a-1:8080", status=1).stderr
+    assert [row["hostname"] for row in lab[0].cli("inspect", "w-b-2", "-o", "json")["services"]] == ["w-b-2"]
     b.app("down", "worker")
     assert "has none of its parts" in b.app("up", "-d", status=1).stderr
 

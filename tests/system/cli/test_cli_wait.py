@@ -23,3 +23,13 @@ def test_it_waits_for_the_switch_and_the_service(new_switch: Callable[..., Switc
     assert switch.control("wait", "--timeout=100ms", "web", "web:81", status=1).stderr == (
         "appswitch: web:81 is not up after 0.1s: it listens on 80, but not on 81\n"
     )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("mode", possible()[:1], ids=str, indirect=True)
+def test_a_hostname_is_up_when_its_own_program_listens(switch: Switch) -> None:
+    switch.run([need("busybox"), "httpd", "-f", "-p", "80"], name="web", options=["--hostname=web-1"])
+    switch.run(["sh", "-c", "echo up; exec sleep 1000"], name="web", options=["--hostname=web-2"]).wait_output("up")
+    switch.cli("wait", "web-1:80")
+    assert "it runs, but does not listen" in switch.control("wait", "--timeout=0", "web-2:80", status=1).stderr
+    assert [row["hostname"] for row in switch.cli("inspect", "web-2", "-o", "json")["programs"]] == ["web-2"]

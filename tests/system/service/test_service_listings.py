@@ -42,6 +42,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "uid": int,
         "gateways": list,
         "published": list,
+        "hostname": type(None),
     },
     ("ps",): {
         "id": int,
@@ -58,6 +59,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "services": list,
         "fenced": (str, type(None)),
         "generator": (str, type(None)),
+        "hostname": type(None),
     },
     ("ps", "--connections"): {
         "program": int,

@@ -445,7 +445,7 @@ def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) ->
     program.wait_output("ready")
     [row] = switch.cli("ps", "-o", "json")
     keys = ["id", "pid", "uid", "user", "name", "part", "vip", "tags", "engine_tags", "command", "since"]
-    keys += ["services", "fenced", "generator"]
+    keys += ["services", "fenced", "generator", "hostname"]
     assert list(row) == keys
     assert row["fenced"] is None
     assert row["pid"] == program.pid
@@ -455,7 +455,7 @@ def test_lists_are_stable_json_and_plain_columns(switch: Switch, python: str) ->
     [service] = switch.cli("services", "-o", "json")
     expected = ["name", "part", "vip", "port", "protocol", "instance", "program", "bound", "address", "listener"]
     expected += ["transport", "balance", "tags", "engine_tags", "since_s", "host", "weight", "state", "state_reason"]
-    expected += ["uid", "gateways", "published"]
+    expected += ["uid", "gateways", "published", "hostname"]
     assert list(service) == expected
     assert (service["name"], service["vip"], service["port"]) == ("web", row["vip"], 80)
     assert service["protocol"] == "tcp"

@@ -17,6 +17,7 @@ INSTANCE = PROGRAM | {"port": 5432, "protocol": "tcp", "bound": "0.0.0.0", "stat
         ("[fd00::7]:5432", {"vip": "fd00::7", "bound": "::"}),
         ("fd00::7", {"vip": "fd00::7"}),
         ("db", {"protocol": "udp", "port": 53}),
+        ("db-1:5432", {"hostname": "db-1"}),
         ("db/main", {"part": "main", "bound": "127.0.0.1"}),
     ],
 )
@@ -32,6 +33,7 @@ def test_these_are_up(target: str, changes: dict[str, object]) -> None:
         ("db", {"state": "draining"}, "its state is draining"),
         ("db", {"bound": "::1"}, "it listens only on ::1"),
         ("db", {"protocol": "udp", "port": 40000}, "it runs, but does not listen"),
+        ("db-2:5432", {"hostname": "db-1"}, "did you mean 'db-1'?"),
         ("dbb", {}, "did you mean 'db'?"),
         ("cache", {}, "it may have exited"),
     ],

@@ -63,8 +63,8 @@ COMMAND = Command(
     main,
     """
 A service is up when one of its instances listens, passes its health check if it has one, and is not drained. NAME is a
-name, a virtual IP, or a part such as shop/api. Without a PORT, any TCP port counts, and any UDP port below 32768. A
-listener on loopback counts only for a part, because the parts of an application meet there.
+name, a hostname, a virtual IP, or a part such as shop/api. Without a PORT, any TCP port counts, and any UDP port below
+32768. A listener on loopback counts only for a part, because the parts of an application meet there.
 
 It connects to nothing, so it does not tell whether the policy admits a client: `appswitch resolve` does. It also waits
 for the switch, and starts none.

@@ -18,7 +18,7 @@ _PORTS_LISTED = 8
 
 
 class AwaitedService(NamedTuple):
-    """A name, part or virtual IP, with a port or 0 for any. `text` is what the user wrote."""
+    """A name, hostname, part or virtual IP, with a port or 0 for any. `text` is what the user wrote."""
 
     text: str
     name: str
@@ -39,12 +39,13 @@ class AwaitedService(NamedTuple):
             return f"{listens_on(ports)}, but not on {self.port}"
         if self._own(programs):
             return "it runs, but does not listen; see its output"
-        similar = similar_names(self.name, sorted({row["name"] for row in (*instances, *programs) if row["name"]}))
+        names = {name for row in (*instances, *programs) for name in _names_of(row) if name}
+        similar = similar_names(self.name, sorted(names))
         advice = f"did you mean {similar[0]!r}?" if similar else "it may have exited, see `appswitch events`"
         return f"nothing of that name listens, or runs on this host; {advice}"
 
     def _own(self, rows: _Rows) -> _Rows:
-        return [row for row in rows if self.name in (row["name"], row["vip"], app_tags.row_label(row))]
+        return [row for row in rows if self.name in (*_names_of(row), row["vip"], app_tags.row_label(row))]
 
     def _at_port(self, instances: _Rows) -> _Rows:
         return [row for row in self._own(instances) if (row["port"] == self.port if self.port else _is_server(row))]
@@ -57,6 +58,11 @@ def listens_on(ports: Sequence[int]) -> str:
     """Return a clause that names the first few ports of a service."""
     more = f" and {len(ports) - _PORTS_LISTED} more" if len(ports) > _PORTS_LISTED else ""
     return f"it listens on {', '.join(map(str, ports[:_PORTS_LISTED]))}{more}"
+
+
+def _names_of(row: Mapping[str, Any]) -> tuple[str | None, str | None]:
+    """Return a program's name and its hostname, which a switch up to 0.7.0 does not list."""
+    return row["name"], row.get("hostname")
 
 
 def _is_server(row: Mapping[str, Any]) -> bool:

@@ -13,6 +13,7 @@ from typing import Annotated, Any, NotRequired, TypedDict
 WARNINGS = "AppSwitch-Warnings"
 
 Tags = Annotated[list[str], "Each is KEY=VALUE."]
+Hostname = Annotated[str | None, "The program's own hostname, if it has one."]
 EngineTags = Annotated[list[str], "The tags engine.access and engine.network, which name a container's networks."]
 Time = Annotated[str, "ISO 8601, in UTC."]
 Host = Annotated[str | None, "The host's name in its cluster; null outside a cluster."]
@@ -104,6 +105,7 @@ class ProgramBase(TypedDict):
     services: Annotated[list[int], "Its ports."]
     fenced: Annotated[str | None, "Why it has a worker of its own, if it has one."]
     generator: Annotated[str | None, "How its calls are trapped: seccomp, ptrace or kernel."]
+    hostname: Hostname
     problem: NotRequired[str]
     allow_list: NotRequired[Annotated[list[str], "The entries of its allow list, if it has one that is enforced."]]
     options: NotRequired[Annotated[dict[str, Any], "As given to `run`; only in an inspection."]]
@@ -141,6 +143,7 @@ class Service(TypedDict):
     uid: int
     gateways: Annotated[list[dict[str, Any]], "The gateways that publish it: host, addresses, problem."]
     published: Annotated[list[str], "Ports of this host that lead to it, as ip:port or as the URL of `run --open`."]
+    hostname: Hostname
 
 
 class ConnectionBase(TypedDict):

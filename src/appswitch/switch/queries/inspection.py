@@ -25,7 +25,8 @@ def select(
 ) -> tuple[list[ProgramEntry], list[documents.Service]]:
     """Return the local programs and the cluster's services that `text` refers to. Raises SwitchError if there are none.
 
-    `text` is a name, virtual IP, program id, pid or instance number. `own_host` is this host's name in its cluster.
+    `text` is a name, hostname, virtual IP, program id, pid or instance number. `own_host` is this host's name in its
+    cluster.
     """
     if text.isascii() and text.isdecimal():
         number = int(text)
@@ -47,9 +48,10 @@ def select(
             name = text
         name = short_names.full_name(table, name)
         vip = table.vip_of(name)
-    matching = [entry for entry in entries if entry.identity.vip == vip and name in (None, entry.identity.name)]
+    at_vip = [entry for entry in entries if entry.identity.vip == vip]
+    matching = [entry for entry in at_vip if name in (None, entry.identity.name, entry.hostname)]
     vip_text = unpack(vip) if vip is not None else None
-    rows = [row for row in services if row["vip"] == vip_text and name in (None, row["name"])]
+    rows = [row for row in services if row["vip"] == vip_text and name in (None, row["name"], row["hostname"])]
     if part is not None:
         matching = [entry for entry in matching if entry.identity.part == part]
         rows = [row for row in rows if row["part"] == part]

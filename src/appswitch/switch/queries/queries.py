@@ -44,6 +44,7 @@ from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.rows import InspectionRow, MemberRow, PortOwnerRow, ProgramRow, ResolutionRow, StatusRow
 from appswitch.switch.queries.view import Row, View, format_endpoint, iso
 from appswitch.switch.registry import ProgramEntry
+from appswitch.table import instances
 from appswitch.table.cluster.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.table.store import Table
 from appswitch.table.telemetry import counters, gateway_gauges
@@ -166,6 +167,11 @@ def services(view: View, table: Table) -> list[documents.Service]:
         return {"state": row.state, "state_reason": None if row.state == UP else table.marks.reason(row)}
 
     names = FocusState.from_document(table.focus()).url_names()
+    hostnames = {
+        (each.host, each.program): each.hostname
+        for vip in {row.vip for row in rows}
+        for each in instances.under(table, vip)
+    }
     return [
         {
             "name": row.name,
@@ -190,6 +196,7 @@ def services(view: View, table: Table) -> list[documents.Service]:
             "published": [
                 str(endpoint) for endpoint in published_ports.leading_to(entries.get(row.program), row, rows, names)
             ],
+            "hostname": hostnames.get((row.host, row.program)) or None,
         }
         for row in rows
     ]
@@ -272,6 +279,7 @@ def ps(
             "services": [],
             "fenced": None,
             "generator": None,
+            "hostname": None,
             "problem": unserved_programs.REMEDY,
         }
         for row in unserved_programs.running(view.run_dir)
@@ -299,6 +307,7 @@ def programs(view: View, rows: list[Service]) -> list[ProgramRow]:
             "services": sorted(ports.get(entry.number, ())),
             "fenced": entry.fenced or None,
             "generator": entry.options.generator,
+            "hostname": entry.hostname,
         }
         for entry in view.entries
     ]
