@@ -42,6 +42,13 @@ def ask(protocol, host, port):
         print(sock.recv(100).decode().strip())
 
 
+def idle(port, host=None):
+    """Connect to a host, or else accept a client. Then wait for data without a timeout."""
+    sock = socket.create_connection((host, int(port))) if host else socket.create_server(("", int(port))).accept()[0]
+    print("connected", flush=True)
+    print(sock.recv(100).decode())
+
+
 def original_destination(port):
     """Tell clients of TCP where they had connected to, as a transparent proxy finds it out."""
     listener = socket.create_server(("", int(port)))
