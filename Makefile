@@ -383,8 +383,8 @@ suites-projects: bpf
 	@left_out="$$(tools/debian-packages.sh cmake iproute2 nodejs xz-utils)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites.projects $(SUITES_ARGS)
 
-# About forty programs beside native, also in difficult situations; writes docs/results/compatibility.md in part.
-# COMPAT_ARGS="nginx" or COMPAT_ARGS=--situations runs fewer (as root, with micromamba).
+# About forty programs beside native, difficult situations and whole systems; writes docs/results/compatibility.md in part.
+# COMPAT_ARGS="nginx", COMPAT_ARGS=--situations or COMPAT_ARGS=--systems runs fewer (as root, with micromamba).
 compat: dev
 	@tools/debian-packages.sh iproute2 python3 >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m external.compat $(COMPAT_ARGS)

@@ -1,7 +1,7 @@
 """`python -m external.compat [WORD…]`: runs the cases that match a word, or all, and writes the report.
 
-It has two parts, each with a section of the report: the programs' cases, and the situations. Only a complete run of a
-part and `--report` write docs/results/compatibility.md. Any other run writes build/compat/compatibility.md.
+Its parts each have a section of the report: the programs' cases, the situations, and whole systems. Only a complete run
+of a part and `--report` write docs/results/compatibility.md. Any other run writes build/compat/compatibility.md.
 """
 
 from __future__ import annotations
@@ -26,6 +26,9 @@ from .scene import Effort
 from .situations import report as situations_report
 from .situations.programs import TRIALS
 from .situations.survey import PACKAGES, survey
+from .systems import report as systems_report
+from .systems import survey as systems_survey
+from .systems.catalog import SYSTEMS
 
 ROOT = Path(__file__).parents[3]
 BUILD = ROOT / "build" / "compat"
@@ -38,6 +41,7 @@ def main() -> int:
     parser.add_argument("words", nargs="*", help="only cases whose program or name contains one of these")
     only = parser.add_mutually_exclusive_group()
     only.add_argument("--situations", action="store_true", help="only the situations; words also match their names")
+    only.add_argument("--systems", action="store_true", help="only the whole systems, on one host and on three")
     only.add_argument("--cases", action="store_true", help="only the programs' cases")
     only.add_argument("--lane", action="append", choices=list(LANES), help="only the cases of this lane (repeatable)")
     only.add_argument("--report", action="store_true", help="only report the cases that were run on this commit")
@@ -50,12 +54,29 @@ def main() -> int:
     page.parent.mkdir(parents=True, exist_ok=True)
     page.write_text(PUBLISHED.read_text())
     passed = []
-    if not options.situations:
+    if not (options.situations or options.systems):
         passed.append(_run_cases(options, page))
-    if not (options.cases or options.lane or options.report):
+    only_cases = options.cases or options.lane or options.report
+    if not (only_cases or options.systems):
         passed.append(_run_situations(options, page))
+    if not (only_cases or options.situations):
+        passed.append(_run_systems(options, page))
     print(f"Written: {page}")
     return 0 if all(passed) else 1
+
+
+def _run_systems(options: argparse.Namespace, page: Path) -> bool:
+    """Write the section about whole systems. Return whether all could be tried, and have passed."""
+    if not (chosen := [system for system in SYSTEMS if _matches(system.name, options.words)]):
+        return True
+    if lacking := systems_survey.install(chosen, BUILD / "systems"):
+        print(f"The systems were not tried, because these could not be installed: {', '.join(lacking)}")
+        return False
+    started = origin("make compat COMPAT_ARGS=--systems")
+    outcomes = [systems_survey.survey(system, BUILD / "systems") for system in chosen]
+    text = systems_report.markdown(outcomes, started)
+    page.write_text(replace_section(page.read_text(), systems_report.HEADING, text, before="## CPython"))
+    return not any(reason for outcome in outcomes for reason in outcome.reasons.values())
 
 
 def _run_situations(options: argparse.Namespace, page: Path) -> bool:
