@@ -186,14 +186,16 @@ def test_the_last_datagrams_of_a_program_arrive(cluster: Hosts, application, far
 
 
 def test_programs_of_one_name_get_different_ports(cluster: Hosts, application) -> None:
-    """By chance alone, any two of them would share about 20 ports."""
+    """They take so many that even programs which chose whole blocks at random would almost certainly share one."""
     seen: set[int] = set()
     programs = application(0, 0, 1)
-    for index, program in enumerate(programs):
+    for index, (program, count) in enumerate(zip(programs, (800, 3000, 3000), strict=True)):
+        program("import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (4096, 4096))")
         program("def reusing(): s = socket(type=SOCK_DGRAM); s.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1); return s")
-        program("socks = [reusing() for _ in range(800)]; _ = [s.bind(('', 0)) for s in socks]")
+        program(f"socks = [reusing() for _ in range({count})]; _ = [s.bind(('', 0)) for s in socks]")
         ports = set(program("[s.getsockname()[1] for s in socks]"))
-        assert (len(ports), ports & seen, program("socks[0].getsockopt(SOL_SOCKET, SO_REUSEADDR)")) == (800, set(), 1)
+        assert (len(ports), ports & seen) == (count, set())
+        assert program("socks[0].getsockopt(SOL_SOCKET, SO_REUSEADDR)") == 1
         seen |= ports
         program(f"marker = udp({2000 + index})")  # its row follows the blocks
         for host in cluster:

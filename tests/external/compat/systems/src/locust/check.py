@@ -23,6 +23,6 @@ def wait_until(condition):
 wait_until(lambda statistics: len(statistics["workers"]) == WORKERS)
 requests.post(f"{MASTER}/swarm", data={"user_count": 8, "spawn_rate": 8}, timeout=30).raise_for_status()
 loaded = wait_until(lambda statistics: statistics["stats"][-1]["num_requests"] >= REQUESTS)
-requests.get(f"{MASTER}/stop", timeout=60).raise_for_status()
+requests.post(f"{MASTER}/stop", timeout=60).raise_for_status()
 if loaded["errors"] or [worker["user_count"] for worker in loaded["workers"]] != [8 // WORKERS] * WORKERS:
     sys.exit(f"the errors are {loaded['errors']}, and the workers {loaded['workers']}")
