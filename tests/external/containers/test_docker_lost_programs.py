@@ -32,7 +32,7 @@ def docker(hosts):
 
 
 def connect_both_ways(docker, host, actor, name, port, prefix):
-    """Give an actor idle connections with the containers PREFIX_client and PREFIX_server, in variables of these names."""
+    """Connect an actor with the containers PREFIX_client and PREFIX_server. Its sockets get the same names."""
     client, server = f"{prefix}_client", f"{prefix}_server"
     actor(POOL)
     actor(f"listener = listen({port})")
