@@ -67,7 +67,7 @@ SYSTEMS = (
     System(
         "Slurm",
         "slurm",
-        {"slurmctld": "deb:slurmctld", "slurmd": "deb:slurmd", "srun": "deb:slurm-client"},
+        {"Slurm's slurmctld": "deb:slurmctld", "slurmd": "deb:slurmd", "srun": "deb:slurm-client"},
         {"a": "controller", "b": "node1", "c": "node2"},
         "sh check.sh",
         "Ten jobs run on both nodes, which connect back to ports that `srun` has chosen.",
