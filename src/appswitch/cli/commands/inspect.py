@@ -95,7 +95,7 @@ def _table(header: str, rows: list[Row], cells: Cells | None = None, droppable: 
 COMMAND = Command(
     "inspect",
     "[OPTIONS] NAME",
-    "Show the details of one service or program, given by name, hostname, part, virtual IP, program ID, PID or instance.",
+    "Show one service or program in detail, given by name, hostname, part, virtual IP, program ID, PID or instance.",
     (OUTPUT, RUN_DIR),
     main,
     """
