@@ -64,7 +64,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 #: Here it matters who owns what: the slow tier runs these in their other modes too.
-_OWNERSHIP = ("security", "hostile")
+_OWNERSHIP = ("security", "hostile", "rings")
 
 
 def _shares_switch(item: pytest.Item) -> bool:

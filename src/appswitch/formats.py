@@ -135,7 +135,8 @@ PART_HOSTS_FILE = 1
 #: standby's snapshot has the touched socket options, and the rows of UDP ports. Ends may have a `substitute_port`,
 #: in bytes that were zero before, and workers store the ports of hostnames.
 #: Programs may have a TAP device, `direct_dns` and `outside_links`.
-#: 11: programs may have `trap_epoll`, and their filters then trap epoll_ctl(2).
+#: 11: programs may have `trap_epoll`, and their filters then trap epoll_ctl(2). They may have `io_uring`, and their
+#: filters trap io_uring_setup(2).
 STATE = 11
 #: The earlier formats that this version can take over.
 EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)

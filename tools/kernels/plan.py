@@ -19,6 +19,10 @@ python3 -m pytest tests/system/trap/emulated.py
 python3 -m pytest tests/system/kernel/test_kernel_one_host.py
 python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
 """,
+    "rings": """
+echo +memory >/sys/fs/cgroup/cgroup.subtree_control
+python3 -m pytest -m security tests/system/rings tests/system/rings/emulated.py
+""",
     "secure": """
 modprobe wireguard
 python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"

@@ -128,6 +128,12 @@ class CallInterrupted(Message, op="call_interrupted"):
     call: str
 
 
+class RingDenied(Message, op="ring_denied"):
+    """This program has called io_uring_setup(), and lacks `--io-uring`."""
+
+    number: int
+
+
 class HandlerFound(Message, op="handler_found"):
     """A process of this program handles the signals of children or timers, so a signal tracer should examine it."""
 

@@ -19,6 +19,7 @@ from appswitch.model.capabilities import (
     FORWARDERS,
     HEALTH_CUT,
     HOST_PORTS,
+    IO_URING,
     KERNEL_BIND,
     RESTART_CALLS,
     SANDBOX,
@@ -67,6 +68,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),
         (options.get("restart_calls") == "always", "--restart-calls always", RESTART_CALLS),
         (options.get("trap_epoll") == "always", "--trap-epoll", TRAP_EPOLL),
+        (options.get("io_uring"), "--io-uring", IO_URING),
         (options.get("egress") == "gateway", "--egress gateway", "gateways"),
     ):
         if used:

@@ -105,7 +105,8 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         if ptrace_filter is not None:
             seccomp.install(prefix + ptrace_filter, listener=False)
             return handover(None, program_namespace, diags)
-        listener = seccomp.install(prefix + filter.build(debuggers=plan.traps_debuggers, sandbox=plan.sandbox))
+        main = filter.build(debuggers=plan.traps_debuggers, sandbox=plan.sandbox, io_uring=plan.io_uring)
+        listener = seccomp.install(prefix + main)
     except seccomp.AlreadyFiltered:
         raise LaunchError(
             "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator "

@@ -10,7 +10,7 @@ import errno
 import socket
 from collections.abc import Mapping
 
-from appswitch.launch import filter_32_bits, listener_guard, sandbox_filter
+from appswitch.launch import filter_32_bits, io_uring_filter, listener_guard, sandbox_filter
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 from appswitch.linux.isolation.namespace import CLONE_NEWNET
@@ -109,12 +109,13 @@ def build(
     raw_icmp: bool = False,
     debuggers: bool = False,
     sandbox: bool = False,
+    io_uring: bool = False,
 ) -> bytes:
     """Return the filter for this machine's architecture, as an array of struct sock_filter.
 
     `trap` is the verdict for a trapped call, unless `exceptions` has another one under the call's name. `raw_icmp`
     allows raw ICMP sockets, which some builds of ping need, but not that they write their own IP header. `debuggers`
-    adds `add_debugger_trap`, and `sandbox` the checks of `sandbox_filter`.
+    adds `add_debugger_trap`, and `sandbox` the checks of `sandbox_filter`. `io_uring` allows restricted rings.
     """
     verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
     asm = FilterAssembler()
@@ -135,8 +136,7 @@ def build(
             asm.jump_equal(NUMBERS[name], yes=f"trap-{verdicts[name]}")
     for name in ("socket", "setsockopt", "getsockopt", "ioctl", "sendto", "sendmsg", "sendmmsg", "setns"):
         asm.jump_equal(NUMBERS[name], yes=name)
-    for name in ("io_uring_setup", "io_uring_enter", "io_uring_register"):
-        asm.jump_equal(NUMBERS[name], yes="refuse")
+    io_uring_filter.add(asm, trap, allows_rings=io_uring)
     listener_guard.add(asm, NUMBERS["seccomp"])
     asm.ret(ALLOW)
     asm.label("refuse")

@@ -79,6 +79,7 @@ class NamespacePlan(NamedTuple):
     traps_epoll: bool = False  # the filter traps epoll_ctl()
     sandbox: bool = False  # the filter also keeps the program away from other processes
     allow_renames: bool = False  # its Landlock layers let files move between folders, and so forbid mounts
+    io_uring: bool = False  # the filter lets it use the rings that the switch creates
     hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP
     ids: tuple[int, Sequence[int]] | None = None  # its user and groups, if this process takes them only later
     kernel_generator: bool = False  # the program runs in the host's network namespace, but has UDP in this one

@@ -30,6 +30,7 @@ FORWARDERS = "forwarders"
 #: `exclusive-ports = "cluster"` in an application file.
 CLUSTER_PORTS = "cluster-ports"
 TRAP_EPOLL = "trap-epoll"
+IO_URING = "io-uring"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -44,7 +45,7 @@ _ADDED_IN_0_5 = (
 )
 _ADDED_IN_0_6 = (WAIT_IN_BACKGROUND, HOSTS_CACHE)
 _ADDED_IN_0_7 = (HEALTH_CUT, DIRECT_DNS, FORWARDERS)
-_ADDED_IN_0_8 = (CLUSTER_PORTS, TRAP_EPOLL)
+_ADDED_IN_0_8 = (CLUSTER_PORTS, TRAP_EPOLL, IO_URING)
 CURRENT = (
     *ADDED_IN_0_2,
     *_ADDED_IN_0_3,

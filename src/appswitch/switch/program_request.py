@@ -67,6 +67,8 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
         options = replace(options, outside_links=outside_links)
     if options.generator == KERNEL:
         _check_kernel(options)
+    if options.io_uring:
+        _check_io_uring(options)
     if options.trap_epoll == ALWAYS and options.restart_calls == NEVER and options.generator != PTRACE:
         raise Refusal(
             "--trap-epoll cannot be used with --restart-calls never, because a signal could make epoll_ctl() fail: "
@@ -142,6 +144,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         forward=spec.forward,
         direct_dns=spec.direct_dns,
         trap_epoll=spec.trap_epoll if ProgramSpec.trap_epoll in spec.given else NEVER,
+        io_uring=spec.io_uring,
     )
 
 
@@ -222,6 +225,21 @@ def _check_kernel(options: ProgramOptions) -> None:
     ):
         if used:
             raise Refusal(f"--generator kernel cannot be used with {option}, because {reason}: leave one of them out")
+
+
+def _check_io_uring(options: ProgramOptions) -> None:
+    """Raise Refusal for an option whose guarantees a ring would break, or with which no ring can be handed over."""
+    for used, option, reason in (
+        (options.sandbox, "--sandbox", "rings expose too much of the kernel for a sandbox: leave one of them out"),
+        (
+            options.generator == PTRACE,
+            "the ptrace generator",
+            "a tracer cannot pass a ring to the program: leave the option out, or run it where seccomp is available",
+        ),
+        (options.trap_epoll == ALWAYS, "--trap-epoll", "a ring changes epolls without a trap: leave one of them out"),
+    ):
+        if used:
+            raise Refusal(f"--io-uring cannot be used with {option}, because {reason}")
 
 
 def _wait_for(text: str) -> WaitFor:

@@ -80,6 +80,8 @@ class ProgramEntry:
     chose_egress: bool = False
     #: With `--restart-calls auto`, the name of the first call that a signal has made fail.
     interrupted_call: str | None = None
+    #: Whether it has asked for an io_uring without `--io-uring`.
+    was_denied_ring: bool = False
     #: The password of its proxy. It is not among the options, because those are in the table and in listings.
     proxy_password: str = field(default="", repr=False)
     #: The path of its profile, and the folder in which its sandbox has started, or "". Both serve only messages.
@@ -176,6 +178,7 @@ class ProgramEntry:
             "container": self.container,
             "chose_egress": self.chose_egress,
             "interrupted_call": self.interrupted_call,
+            "was_denied_ring": self.was_denied_ring,
             "proxy_password": self.proxy_password,
             "profile": self.profile,
             "profile_user": self.profile_user,
@@ -200,6 +203,7 @@ class ProgramEntry:
         entry.container = Container.from_document(document["container"]) if document.get("container") else None
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
         entry.interrupted_call = document.get("interrupted_call")
+        entry.was_denied_ring = document.get("was_denied_ring", False)
         entry.proxy_password = document.get("proxy_password", "")
         entry.profile = document.get("profile", "")
         entry.profile_user = document.get("profile_user", uid)

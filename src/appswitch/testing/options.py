@@ -75,6 +75,7 @@ class RunOptions(TypedDict, total=False):
     restart_calls: Literal["auto", "always", "never"]
     trap_epoll: Literal["auto", "always", "never"]
     allow_renames: bool
+    io_uring: bool
     trace: bool | StrPath
 
 

@@ -91,6 +91,7 @@ class ProgramOptions:
     outside_links: tuple[str, ...] = ()
     #: Once the program is admitted, `auto` means that the switch has chosen the trap.
     trap_epoll: str = NEVER
+    io_uring: bool = False
 
     @property
     def traps_epoll(self) -> bool:
@@ -141,7 +142,7 @@ class ProgramOptions:
         if self.health_cut is None:
             del message["health_cut"]
         optional = {"open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"}
-        optional |= {"direct_dns", "outside_links"}
+        optional |= {"direct_dns", "outside_links", "io_uring"}
         return {key: value for key, value in message.items() if value or key not in optional}
 
     @classmethod

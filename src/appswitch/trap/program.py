@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import _socket
 import errno
+import math
 import mmap
 import os
 from collections import OrderedDict
@@ -44,6 +45,7 @@ from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.inspection.failover_clients import FailoverClients
 from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.options import ProgramOptions
+from appswitch.trap.ring_creators import RingCreators
 from appswitch.trap.signals.failed_calls import FailedCalls
 from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.slow_paths import SlowPaths
@@ -264,7 +266,12 @@ class TrappedProgram:
         self.landlock_warnings: set[str] = set()
         self.hostname_ports = HostnamePorts(number, identity.vip)
         self.failover_clients = FailoverClients()
+        #: With `--io-uring`, this is created for its first ring.
+        self.ring_creators: RingCreators | None = None
+        self.was_denied_ring = False
         self.interruptions = Interruptions()
+        if options.io_uring:  # a completion interrupts a trapped call, like a signal with SA_RESTART
+            self.interruptions.expected_until = math.inf
         self.failed_calls = FailedCalls(self.interruptions)
         #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).
         self.strays: dict[tuple[int, int], int] = {}

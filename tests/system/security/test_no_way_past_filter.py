@@ -62,7 +62,8 @@ def test_x32_is_unavailable() -> None:
 
 
 def test_io_uring_is_unavailable() -> None:
-    for name in ("setup", "enter", "register"):
+    assert run(NUMBERS["io_uring_setup"]) == NOTIFY  # the worker refuses it, and tells `inspect`
+    for name in ("enter", "register"):
         assert run(NUMBERS[f"io_uring_{name}"]) == ERRNO | errno.ENOSYS
 
 

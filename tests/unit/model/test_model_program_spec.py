@@ -75,6 +75,7 @@ def test_an_exec_inherits_each_option_that_is_not_exempt(field):
     labels = GIVEN | {"open": "5173", "link": "db=db.shop", "tag.a": "b", "restart-calls": "always"}
     labels |= {"egress-allow": "a.test:22,443 *.b.test", "egress-audit": "true", "egress": "gateway"}
     labels |= {"exclusive-ports": "true", "wait-in-background": "true", "direct-dns": "true", "trap-epoll": "true"}
+    labels |= {"io-uring": "true", "trap-epoll": "false"} if field is ProgramSpec.io_uring else {}
     request = from_labels(labels).request
     inherited = ProgramSpec.from_request(request_of_exec(request))
     if field.option in NOT_INHERITED:

@@ -45,6 +45,7 @@ def main(values: Values) -> int:
     summary += dict.fromkeys(line for row in programs for line in _allow_list_lines(row["options"]))
     summary += dict.fromkeys(("proxy", url) for row in programs if (url := row["options"].get("egress_proxy")))
     summary += dict.fromkeys(line for row in programs for line in _restart_lines(row))
+    summary += dict.fromkeys(line for row in programs for line in _io_uring_lines(row))
     part = "PART" if any(row.get("part") for row in (*programs, *services)) else ""
     not_up = dict.fromkeys(  # a program may listen on one port with IPv4 and with IPv6
         (row["port"], row["protocol"], row["host"], row["program"], row["state"], row.get("state_reason"))
@@ -88,6 +89,13 @@ def _restart_lines(program: Row) -> list[tuple[str, str]]:
     return [("restart calls", "always")] if program["options"].get("restart_calls") == "always" else []
 
 
+def _io_uring_lines(program: Row) -> list[tuple[str, str]]:
+    if program.get("io_uring_denied"):
+        limit = ", but not in a sandbox" if program["options"].get("sandbox") else ""
+        return [("io_uring", f"denied to program {program['id']}: --io-uring allows it{limit}")]
+    return [("io_uring", "allowed")] if program["options"].get("io_uring") else []
+
+
 def _table(header: str, rows: list[Row], cells: Cells | None = None, droppable: str = "") -> ReportTable:
     return ReportTable(header.split(), Columns(header, droppable, _CELLS | (cells or {})).cells(rows), droppable)
 
@@ -105,7 +113,7 @@ For a container of this host, it shows whether its path is direct or its engine'
 For a sandbox, it shows the access to each path: write, read, private (empty and in memory) or hidden.
 
 JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options,
-interrupted_call, path and path_reason], services: [as `services`], connections: [as `ps --connections`],
-denials: [as `denials`]}.""",
+interrupted_call, io_uring_denied, path and path_reason], services: [as `services`], connections: [as
+`ps --connections`], denials: [as `denials`]}.""",
     takes_args=True,
 )

@@ -280,6 +280,7 @@ def _confine_and_attach(
         traps_epoll=registration.get("traps_epoll", False),
         sandbox=spec.sandbox,
         allow_renames=spec.allow_renames,
+        io_uring=spec.io_uring,
         hostname_address=registration.get("hostname_address", ""),
         mac=bytes.fromhex(registration.get("mac", "")),
     )
@@ -486,6 +487,9 @@ switch without the epoll reader. It implies --restart-calls always. Turn it off 
 --allow-renames is for programs that confine their own files with Landlock, as coding agents do. Without it, moving or
 linking a file to another folder fails there with EXDEV. With it, nothing in the program can mount, as bubblewrap does.
 
+--io-uring is for programs that use rings for files, as PostgreSQL does with io_method=io_uring. Only with --generator
+kernel can a ring also connect, accept and send. Without the option, most programs fall back to other calls.
+
 --trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
 microseconds that the switch took. If the reader is too slow, lines are dropped and counted.
 
@@ -518,6 +522,6 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
             "--direct-dns"
         ),
         "Sandbox": "--sandbox --profile --read --write --hide --home --leftovers --pass-env --env-prefix --workdir",
-        "Compatibility and debugging": "--generator --restart-calls --trap-epoll --allow-renames --trace",
+        "Compatibility and debugging": "--generator --restart-calls --trap-epoll --allow-renames --io-uring --trace",
     },
 )

@@ -6,6 +6,7 @@ leave the group in which it was started.
 
 from __future__ import annotations
 
+import errno
 import os
 import time
 from contextlib import suppress
@@ -75,7 +76,7 @@ def directories_of(pid: int) -> list[str]:
 def directories_in(membership: str, mounts: str) -> list[str]:
     """Return the directories of a process's control groups, given its /proc/PID/cgroup and /proc/mounts."""
     directories = []
-    for line in membership.splitlines():
+    for line in filter(None, membership.split("\n")):  # a group's name may have any other line break
         _, controllers, path = line.split(":", 2)
         for _, directory, kind, options, *_ in map(str.split, mounts.splitlines()):
             has_controllers = set(controllers.split(",")) <= set(options.split(","))
@@ -83,6 +84,24 @@ def directories_in(membership: str, mounts: str) -> list[str]:
                 directories.append(directory + path.rstrip("/"))
                 break
     return directories
+
+
+def other_memory_group(tid: int) -> str:
+    """Return the directory of the group that a thread's memory is charged to, or "" if it is ours. Raises OSError."""
+    if (line := _memory_membership(tid)) == _memory_membership("self"):
+        return ""
+    with open("/proc/mounts", encoding="utf-8", errors="surrogateescape") as mounts:
+        directories = directories_in(line, mounts.read())
+    if not directories or ".." in line.split("/"):  # it is outside of our cgroup namespace
+        raise OSError(errno.ENODEV, "its control group is not visible")
+    return directories[0]
+
+
+def _memory_membership(tid: int | str) -> str:
+    """Return the line of /proc/TID/cgroup for the memory controller of version 1, or else the one for version 2."""
+    with open(f"/proc/{tid}/cgroup", encoding="utf-8", errors="surrogateescape", newline="\n") as file:
+        lines = {controller: line.rstrip("\n") for line in file for controller in line.split(":")[1].split(",")}
+    return lines.get("memory") or lines.get("", "")
 
 
 def enter_own(group: ControlGroup, run_dir: str) -> None:

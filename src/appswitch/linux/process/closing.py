@@ -31,6 +31,8 @@ from appswitch.linux.arch import NR
 from appswitch.linux.process import forked
 
 NAME = "appswitch-close"
+#: What /proc shows for the descriptor of an io_uring.
+RING_LINK = "anon_inode:[io_uring]"
 #: How many closers may wait for copies of programs' files. The caller then closes further copies itself, and may stall.
 MAX_WAITING_FOR_COPIES = 16
 #: The account of those closers. Other accounts are the caller's choice, such as a user ID.
@@ -58,12 +60,12 @@ def cached_status(fd: int) -> tuple[int, int, int]:
 
 
 def may_block(fd: int) -> bool:
-    """Return whether a descriptor has a path, and is not known to be in memory or on a local disk."""
+    """Return whether a descriptor is a ring, or has a path and is not known to be in memory or on a local disk."""
     if _getsockopt(fd, socket.SOL_SOCKET, socket.SO_TYPE, None, _no_size) == 0 or ctypes.get_errno() != errno.ENOTSOCK:
         return False
     try:
-        if not os.readlink(f"/proc/self/fd/{fd}").startswith("/"):  # such as a pipe or an epoll
-            return False
+        if not (link := os.readlink(f"/proc/self/fd/{fd}")).startswith("/"):  # such as a pipe or an epoll
+            return link == RING_LINK  # its last close waits for a lock, which its user can hold
         mode, _, device = cached_status(fd)
     except OSError:  # FUSE refuses other users than its own, even root
         return True

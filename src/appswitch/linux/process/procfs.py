@@ -172,9 +172,13 @@ def status(thread: int) -> dict[str, str]:
 
 
 def file_lock_limits(thread: int) -> tuple[int, int]:
-    """Return the soft and the hard RLIMIT_LOCKS, or -1 for none. Unlike prlimit(2), this needs no privilege."""
+    return limits(thread, b"Max file locks")
+
+
+def limits(thread: int, title: bytes) -> tuple[int, int]:
+    """Return the soft and hard limit with this title, or -1 for none. Unlike prlimit(2), this needs no privilege."""
     with open(f"/proc/{thread}/limits", "rb") as file:
-        words = file.read().partition(b"Max file locks")[2].split()
+        words = file.read().partition(title)[2].split()
     if not words:
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
     soft, hard = (-1 if word == b"unlimited" else int(word) for word in words[:2])

@@ -199,6 +199,7 @@ class ProgramSpec:
     direct_dns = Flag("let it query outside DNS servers itself; by default the switch answers in their place")
     host_port = Repeated("PORT|all", "let it connect to this TCP port of the machine's own localhost, or to all")
     allow_renames = Flag("let it move files between folders inside a Landlock sandbox; it then cannot mount anything")
+    io_uring = Flag("let it use io_uring; a ring can connect, accept and send only with --generator kernel")
     generator = OneOf(
         "KIND",
         "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",

@@ -99,6 +99,7 @@ def _inspected(table: Table, row: ProgramRow, entry: ProgramEntry) -> InspectedP
         **row,
         "options": _options_as_given(entry),
         "interrupted_call": entry.interrupted_call,
+        "io_uring_denied": entry.was_denied_ring,
         "path": path,
         "path_reason": reason,
     }
@@ -118,6 +119,7 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "direct_dns": options.direct_dns,
         "restart_calls": options.restart_calls,
         "trap_epoll": options.traps_epoll,
+        "io_uring": options.io_uring,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,
         "wait_in_background": options.wait_in_background,

@@ -31,6 +31,7 @@ class InspectedProgramRow(ProgramRow):
     """A program in an inspection. `path` is the one that a container takes, and None for any other program."""
 
     interrupted_call: str | None
+    io_uring_denied: bool
     path: str | None
     path_reason: str | None
 

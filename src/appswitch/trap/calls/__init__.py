@@ -8,7 +8,7 @@ like the original. `or_nested` adds a second handler for sockets of namespaces t
 `listen` puts a Unix listener in the socket's place, and a row into the service table. `accept` takes the next
 connection from the kernel's queue of that listener. `wait_for` holds a connect() until its service exists
 (`--wait-for`), and `reconnect` answers a second connect() on the same socket. `disconnect` and `linger` abort a
-connection. `landlock` applies the rules for ports that a program has given itself.
+connection. `landlock` applies the rules for ports that a program has given itself. `io_uring` hands out rings.
 
 When a connect() to localhost finds no listener, `unknown_port` first asks the application's other hosts. Then
 `host_loopback` has `model/routing/host_loopback.py` decide whether it goes to the machine's localhost. The inputs come
@@ -26,6 +26,7 @@ from appswitch.trap.calls import (
     bind,
     connect,
     epoll_control,
+    io_uring,
     ioctl,
     landlock,
     listen,
@@ -68,6 +69,8 @@ HANDLERS: dict[str, Handler] = {
     "epoll_create1": _epoll_create,
     "epoll_ctl": epoll_control.epoll_ctl,
     "ioctl": ioctl.ioctl,
+    "io_uring_setup": io_uring.setup,
+    "io_uring_register": io_uring.probe,
     "ptrace": _ptrace,
     "landlock_create_ruleset": landlock.create_ruleset,
     "landlock_add_rule": landlock.add_rule,

@@ -71,7 +71,7 @@ class Interruptions:
         now = time.monotonic()
         if now >= self.expected_until:
             self._period = self._period * _PERIOD_GROWTH or _FIRST_PERIOD
-        self.expected_until = now + self._period
+        self.expected_until = max(self.expected_until, now + self._period)
 
     def take_connect(self, call: Call) -> int | None:
         """Forget the thread's lost connect(), and return its result if this call is for the same descriptor."""

@@ -112,7 +112,7 @@ class TracingGenerator:
         return number
 
     def hand_over(self, call: Call, ours: int, cloexec: bool, number: int = -1) -> int:
-        end = self._worker.ends.get(cookie_of(view(ours)))
+        end = None if call.nr == NR.io_uring_setup else self._worker.ends.get(cookie_of(view(ours)))
         line = self._line(call, "{number}", 0, end)
         number = self._inner.hand_over(call, ours, cloexec, number)
         if line is not None:

@@ -54,8 +54,9 @@ def _sealed_copy(program: Path) -> int:
 
 
 @functools.cache
-def seccomp_filter() -> bytes:
-    return profile.deny_marked_calls() + landlock_filter.build() + filter.build(raw_icmp=True, debuggers=True)
+def seccomp_filter(*, io_uring: bool = False) -> bytes:
+    main = filter.build(raw_icmp=True, debuggers=True, io_uring=io_uring)
+    return profile.deny_marked_calls() + landlock_filter.build() + main
 
 
 def copy_from(pid: int, number: int) -> int:
@@ -72,6 +73,7 @@ def confine(
     shared: int | None,
     guarded: bool,
     traps_epoll: bool,
+    io_uring: bool,
 ) -> tuple[int, int]:
     """Tell the helper to confine itself, and return its pid and the listener of its seccomp filter.
 
@@ -79,7 +81,7 @@ def confine(
     installed by 0.2.0 or 0.3.0. Unless it is `guarded` by the switch's cgroup hook, it applies Landlock's rule.
     Raises Refusal if it fails or times out, or if the connection to the runtime wrapper closes first.
     """
-    bpf_filter = (epoll_filter.build() if traps_epoll else b"") + seccomp_filter()
+    bpf_filter = (epoll_filter.build() if traps_epoll else b"") + seccomp_filter(io_uring=io_uring)
     use_landlock = not (guarded or features.left_out(features.LANDLOCK)) and landlock.abi() >= landlock.NETWORK_ABI
     poll = select.poll()
     poll.register(sock, select.POLLIN)

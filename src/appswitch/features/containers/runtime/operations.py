@@ -381,9 +381,15 @@ class _RuntimeCall:
         """
         capabilities = spec.capability_masks(config["process"])
         shared = None if sibling is None else network_sharing.open_namespace(sibling)
-        traps_epoll = ProgramSpec.from_request(request).trap_epoll == "always"
+        wanted = ProgramSpec.from_request(request)
         pid, listener = init.confine(
-            to_init, capabilities, self._runtime, shared=shared, guarded=container.guarded, traps_epoll=traps_epoll
+            to_init,
+            capabilities,
+            self._runtime,
+            shared=shared,
+            guarded=container.guarded,
+            traps_epoll=wanted.trap_epoll == "always",
+            io_uring=wanted.io_uring,
         )
         joined = sibling if sibling is not None and network_sharing.has_joined(pid, sibling) else None
         container = container._replace(first_program=grantee(joined.number, joined.container) if joined else 0)
@@ -434,6 +440,7 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
         ProgramSpec.exclusive_ports: options.exclusive_ports or None,
         ProgramSpec.restart_calls: options.restart_calls,
         ProgramSpec.trap_epoll: options.trap_epoll,
+        ProgramSpec.io_uring: options.io_uring or None,
         ProgramSpec.egress: options.egress,
         ProgramSpec.egress_allow: [options.egress_allow] if options.egress_allow else [],
         ProgramSpec.egress_audit: options.egress_audit or None,

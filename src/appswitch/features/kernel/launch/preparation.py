@@ -14,7 +14,15 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from appswitch.features.kernel.launch import network_files
-from appswitch.launch import confine, filter, host_files, landlock_filter, listener_guard, namespace_setup
+from appswitch.launch import (
+    confine,
+    filter,
+    host_files,
+    io_uring_filter,
+    landlock_filter,
+    listener_guard,
+    namespace_setup,
+)
 from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import libc
@@ -69,7 +77,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
             ) from None
         prefix = landlock_filter.build() if plan.traps_rulesets else b""
         try:
-            listener = seccomp.install(prefix + build_filter(debuggers=plan.traps_debuggers))
+            listener = seccomp.install(prefix + build_filter(debuggers=plan.traps_debuggers, io_uring=plan.io_uring))
         except (seccomp.AlreadyFiltered, OSError):
             raise LaunchError(
                 f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR}"
@@ -85,10 +93,10 @@ def _pin_namespace(private_dir: str) -> None:
     mounts.mount_over(f"{private_dir}/net", "/proc/self/ns/net")
 
 
-def build_filter(*, debuggers: bool) -> bytes:
+def build_filter(*, debuggers: bool, io_uring: bool = False) -> bytes:
     """Return a filter that traps bind(), listen(), interface ioctls, and socket() for everything but TCP.
 
-    It refuses the same calls as `filter.build`, and treats `debuggers` as that does.
+    It refuses the same calls as `filter.build`, and treats `debuggers` and `io_uring` as that does.
     """
     asm = FilterAssembler()
     asm.load_arch()
@@ -102,8 +110,7 @@ def build_filter(*, debuggers: bool) -> bytes:
         asm.jump_equal(NUMBERS[name], yes="trap")
     for name in ("socket", "ioctl", "sendto", "sendmsg", "sendmmsg", "setns"):
         asm.jump_equal(NUMBERS[name], yes=name)
-    for name in ("io_uring_setup", "io_uring_enter", "io_uring_register"):
-        asm.jump_equal(NUMBERS[name], yes="refuse")
+    io_uring_filter.add(asm, NOTIFY, allows_rings=io_uring)
     listener_guard.add(asm, NUMBERS["seccomp"])
     asm.ret(ALLOW)
     asm.label("refuse")

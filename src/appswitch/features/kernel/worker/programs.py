@@ -29,7 +29,7 @@ from appswitch.features.kernel.worker.direct import DirectConnects
 from appswitch.features.kernel.worker.inbound import KernelListener
 from appswitch.features.kernel.worker.outbound import FallbackPort
 from appswitch.features.kernel.worker.tcp_tables import TcpTables
-from appswitch.launch import landlock_filter
+from appswitch.launch import io_uring_filter, landlock_filter
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import procfs
@@ -82,7 +82,7 @@ class KernelCalls(WorkerExtension):
             NUMBERS["listen"]: partial(self._dispatch, self._listen, HANDLERS["listen"]),
             NUMBERS["ioctl"]: HANDLERS["ioctl"],
             NUMBERS["ptrace"]: HANDLERS["ptrace"],
-            **{NUMBERS[name]: HANDLERS[name] for name in landlock_filter.TRAPPED},
+            **{NUMBERS[name]: HANDLERS[name] for name in (*landlock_filter.TRAPPED, *io_uring_filter.TRAPPED)},
         }
         self._compiled_maps = CompiledMaps(worker.table, worker.pending, self._sweep)
         #: The stored Unix listeners of the program that is being recovered, by cookie.

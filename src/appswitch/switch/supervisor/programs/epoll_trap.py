@@ -23,6 +23,7 @@ def apply(request: ProgramRequest, pid: int, *, has_reader: bool, is_container: 
         is_tested(request.argv)
         and not has_reader
         and not is_container
+        and not options.io_uring
         and not features.left_out(features.EPOLL_RECORDS)
         and options.generator == SECCOMP
         and options.allows_signal_tracer

@@ -83,7 +83,12 @@ class LaunchRequests:
             namespace_setup.netlink_requests(plan, request.ifindex, request.device_kind),
             host_files.hosts(hosts, hostname, address),
             b"" if own_sources == sources else own_sources,
-            _filter(debuggers=options.allows_signal_tracer, sandbox=options.sandbox, epoll=options.traps_epoll),
+            _filter(
+                debuggers=options.allows_signal_tracer,
+                sandbox=options.sandbox,
+                epoll=options.traps_epoll,
+                io_uring=options.io_uring,
+            ),
         )
 
     def _parse(self, request: CheckLaunch, uid: int) -> tuple[RegisterProgram, Values, int]:
@@ -129,9 +134,9 @@ class LaunchRequests:
 
 
 @cache
-def _filter(*, debuggers: bool, sandbox: bool, epoll: bool) -> bytes:
+def _filter(*, debuggers: bool, sandbox: bool, epoll: bool, io_uring: bool) -> bytes:
     prefix = landlock_filter.build() + (epoll_filter.build() if epoll else b"")
-    return prefix + filter.build(debuggers=debuggers, sandbox=sandbox)
+    return prefix + filter.build(debuggers=debuggers, sandbox=sandbox, io_uring=io_uring)
 
 
 def _bytes(value: str) -> bytes:

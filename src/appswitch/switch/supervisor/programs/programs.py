@@ -55,6 +55,7 @@ from appswitch.switch.supervisor.programs import (
     container_claims,
     descriptors,
     epoll_trap,
+    rings,
     trace_files,
 )
 from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
@@ -226,6 +227,8 @@ class Programs:
         self._check_features(request.options, container)
         confinement.check_enforceable(request.options, container)
         confinement.check_direct_dns(request.options, self._dns_forward)
+        if request.options.io_uring:
+            rings.check(pid)
         if container and request.options.generator != SECCOMP:
             raise Refusal("containers can only use the seccomp generator: leave --generator out")
         if container and request.options.host_port:
@@ -580,6 +583,10 @@ class Programs:
                 self.takeovers.on_claim(entry)
             case messages.CallInterrupted(number, tid, call) if entry := self._registry.entries.get(number):
                 self._signal_tracers.on_interrupted(entry, tid, call)
+            case messages.RingDenied(number) if (entry := self._registry.entries.get(number)) and entry.attached:
+                log.info("program %d (%s) was denied an io_uring: see --io-uring", number, entry.identity.label)
+                entry.was_denied_ring = True
+                self._save(entry)
             case messages.HandlerFound(number) if entry := self._registry.entries.get(number):
                 self._signal_tracers.on_handler_found(entry)
             case messages.Keep(_, [], number) if entry := self._registry.entries.get(number):

@@ -1,0 +1,96 @@
+"""Gives a program with `--io-uring` rings that the kernel restricts to the operations of model/serving/rings.py.
+
+A ring is restricted before the program gets it (`trap/ring_creators.py`), and the kernel lets nobody change that. Its
+operations run with the files, memory and credentials of the thread that submits them. A forbidden one completes with
+EACCES. A ring stays valid without the worker, so there is no state to recover.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+from functools import partial
+
+from appswitch.channel import messages
+from appswitch.launch.io_uring_filter import REGISTERED_RING
+from appswitch.linux import libc
+from appswitch.linux.process import closing, rights
+from appswitch.linux.syscalls import io_uring
+from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.serving import rings
+from appswitch.trap.answering.new_descriptors import CANCELLED
+from appswitch.trap.options import KERNEL
+from appswitch.trap.program import Failure, TrappedProgram, as_int
+from appswitch.trap.ring_creators import Creator, RingCreators, RingRequest
+from appswitch.trap.worker import Worker
+
+_UNSIGNED = 0xFFFFFFFF
+
+
+def setup(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Answer io_uring_setup() with a restricted ring, or park it until that exists."""
+    if not program.options.io_uring:
+        if not program.was_denied_ring:
+            program.was_denied_ring = True
+            worker.supervisor.send(messages.RingDenied(program.number))
+        raise Failure(errno.ENOSYS)
+    caller = rights.of_thread(call.tid)
+    # An ordinary user's creator keeps the worker's groups, so the kernel cannot judge the caller's.
+    if os.geteuid() != 0 and rings.is_disabled_for((caller.gid, *caller.groups), *io_uring.settings()):
+        raise Failure(errno.EPERM)
+    params = program.read(call, call.a1, io_uring.PARAMS_SIZE)  # this also proves that those rights are the caller's
+    requested = io_uring.flags_of(params)
+    if (flags := rings.setup_flags(requested)) is None:
+        raise Failure(errno.EINVAL)
+    inputs = io_uring.inputs_of(io_uring.with_flags(params, flags))
+    request = RingRequest(call.a0 & _UNSIGNED, inputs, _operations(program), caller)
+    if program.ring_creators is None:
+        program.ring_creators = RingCreators(worker.events)
+    if (creator := program.ring_creators.answered(call.tid, request)) is None:
+        waiting = worker.pending.park(program, call)
+        program.ring_creators.wait(call.tid, partial(waiting.resume, partial(worker.handle, setup, program, call)))
+        return
+    try:
+        _hand_over(program, call, creator, requested)
+    except OSError as error:
+        if error.errno in CANCELLED:
+            return  # the ring is kept for the call's repetition
+        program.fail(call, error.errno or errno.ENOMEM)
+    creator.release()
+
+
+def _hand_over(program: TrappedProgram, call: Call, creator: Creator, requested_flags: int) -> None:
+    """Answer with the creator's ring. Raises OSError if it has none, or if the caller cannot take it."""
+    assert creator.answer is not None
+    if code := creator.answer.error:
+        raise OSError(code, os.strerror(code))
+    try:
+        ring = creator.copy_ring()
+    except OSError:  # the creator was killed, or we have no free descriptor
+        raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM)) from None
+    with libc.closing_fd(ring):
+        program.write(call, call.a1, io_uring.with_flags(creator.answer.params, requested_flags))
+        program.generator.hand_over(call, ring, True)
+
+
+def probe(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Answer IORING_REGISTER_PROBE, for which the kernel would list the forbidden operations too."""
+    if not call.a1 & REGISTERED_RING:
+        try:
+            link = os.readlink(f"/proc/{call.tid}/fd/{as_int(call.a0)}")
+        except FileNotFoundError:
+            raise Failure(errno.EINVAL if as_int(call.a0) == -1 else errno.EBADF) from None
+        if link != closing.RING_LINK:
+            raise Failure(errno.EOPNOTSUPP)
+    if not call.a2 or (count := call.a3 & _UNSIGNED) > io_uring.MAX_PROBE_ENTRIES:
+        raise Failure(errno.EINVAL)
+    # The kernel also demands a buffer of zeros, but that would fail the repetition of an interrupted call.
+    program.write(call, call.a2, io_uring.probe_result(_operations(program), max(io_uring.supported()), count))
+    program.reply(call)
+
+
+def _operations(program: TrappedProgram) -> frozenset[int]:
+    try:
+        return rings.operations(io_uring.supported(), has_hooks=program.options.generator == KERNEL)
+    except OSError as error:
+        raise Failure(error.errno or errno.ENOSYS) from None

@@ -1,0 +1,54 @@
+"""`kernel.io_uring_disabled` applies to the program. It is a global setting, so only `make kernels` runs this."""
+
+import socket
+from pathlib import Path
+
+import pytest
+
+from support.modes import MYSELF
+from system.rings.using import OPTION, with_rings
+from system.service.acting import start_actor
+
+DISABLED, GROUP = (Path("/proc/sys/kernel", name) for name in ("io_uring_disabled", "io_uring_group"))
+OTHER_GROUP = 64210
+
+pytestmark = pytest.mark.security
+
+
+@pytest.fixture(autouse=True)
+def _restored_settings():
+    assert socket.gethostname() == "emulated", "this test changes settings of the whole machine"
+    if not DISABLED.exists():
+        pytest.skip("this kernel cannot disable io_uring")
+    yield
+    DISABLED.write_text("0")
+    GROUP.write_text("-1")
+
+
+def test_the_setting_applies_as_natively(shared, ring_actor, native):
+    program = ring_actor()
+    results = []
+    for disabled, group in ((0, -1), (1, -1), (1, OTHER_GROUP), (1, shared.mode.program_owner.gid), (2, -1)):
+        DISABLED.write_text(str(disabled))
+        GROUP.write_text(str(group))
+        results.append(program.errno("Ring().close()"))
+        assert results[-1] == native.errno("Ring().close()")
+    for_others = None if shared.mode.program_owner.uid == 0 else "EPERM"
+    assert results == [None, for_others, for_others, None, "EPERM"]
+    assert "kernel.io_uring_disabled" in shared.check(["true"], options=[OPTION], status=125).stderr
+
+
+def test_the_programs_groups_count_and_not_the_switchs(new_switch, mode, actor_file, python):
+    switch = new_switch()
+    line = [switch.command_line([], user=mode.switch_owner)[0], "up", *mode.up_options]
+    ids = [f"--reuid={mode.switch_owner.uid}", f"--regid={mode.switch_owner.gid}", f"--groups={OTHER_GROUP}"]
+    assert switch.start(["setpriv", *ids, *line], "up", MYSELF).wait() == 0
+    DISABLED.write_text("1")
+    GROUP.write_text(str(OTHER_GROUP))
+    program = with_rings(start_actor(switch, actor_file.parent, python, options=[OPTION]))
+    if mode.program_owner.uid == 0:
+        program(f"os.setgroups([{OTHER_GROUP}]); os.setresuid(64201, 64201, 0)")
+        assert program.errno("Ring().close()") is None
+        program("os.seteuid(0); os.setgroups([]); os.seteuid(64201)")
+    assert program.errno("Ring().close()") == "EPERM"
+    program.close()

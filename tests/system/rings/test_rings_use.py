@@ -1,0 +1,114 @@
+"""Programs use rings with `--io-uring`: in threads, under signals, and across restarts of the switch."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from appswitch.trap import ring_creators
+from support.program import wait_until
+from support.released import Versions, use
+from system.rings.using import OPTION, with_rings
+from system.service.acting import start_actor
+
+pytestmark = pytest.mark.slow
+
+
+def workers(switch):
+    return [row["pid"] for row in switch.ask("status")["processes"] if row["name"].startswith("worker")]
+
+
+def children(pids):
+    return [int(word) for pid in pids for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def test_inspect_names_the_option_once_a_ring_is_denied(shared, actor, ring_actor):
+    program = with_rings(actor("plain"))
+    assert OPTION not in shared.cli("inspect", "plain")
+    assert program.errno("Ring()") == "ENOSYS"
+    wait_until(lambda: f"{OPTION} allows it" in shared.cli("inspect", "plain"), lambda: "the option in `inspect`")
+    assert ring_actor("ringing")("read_file()") == "hello"
+    [row] = shared.cli("inspect", "ringing", "-o", "json")["programs"]
+    assert (row["options"]["io_uring"], row["io_uring_denied"]) == (True, False)
+
+
+def test_results_are_the_native_ones(ring_actor, native):
+    program = ring_actor()
+    single_issuer, deferred, flag = 1 << 12, 1 << 13, 1 << 9
+    for code in (
+        "Ring(entries=100).params.raw.hex()",
+        f"(ring := Ring({single_issuer | deferred | flag})).params.raw.hex(), read_file(ring)",
+        "os.get_inheritable(Ring().fd)",
+        f"result_of(Ring, {deferred})",
+        "result_of(Ring, 1 << 30)",
+        "result_of(Ring, 0, 0)",
+        "result_of(Ring, 0, 1 << 20)",
+        "result_of(system_call, SETUP, 1, 8)",
+        "[result_of(system_call, REGISTER, fd, PROBE, memory(bytes(24)), 1) for fd in (0, 999)]",
+        "result_of(system_call, REGISTER, Ring().fd, PROBE, memory(bytes(4096)), 257)",
+        "import resource; resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))",
+        "result_of(Ring)",
+    ):
+        assert program(code) == native(code), code
+
+
+def test_many_threads_get_rings_and_no_process_remains(shared, ring_actor):
+    count = 5 * ring_creators.MAX_CREATORS
+    assert ring_actor()(f"in_threads(read_file, {count})") == ["hello"] * count
+    wait_until(lambda: not children(workers(shared)), lambda: "the end of the creators")
+
+
+@pytest.mark.parametrize(("restarts", "options"), [(True, []), (False, ["--restart-calls=always"])])
+def test_frequent_signals_neither_fail_nor_leak_a_ring(ring_actor, restarts, options):
+    program = ring_actor(options=options)
+    cycle = "[(ring := Ring()).probe() and read_file(ring), ring.close()][0]"
+    assert program(f"under_timer(lambda: [{cycle} for _ in range(20)], restarts={restarts})") == ["hello"] * 20
+    assert program("count_rings()") == 0
+
+
+def test_a_ring_reads_and_writes_a_connection_and_is_traced(ring_actor):
+    server, client = ring_actor("server"), ring_actor(options=["--trace"])
+    server("listener = socket.create_server(('', 80))")
+    client("sock = socket.create_connection(('server', 80)); Ring().do(WRITE, sock.fileno(), memory(b'hello'), 5)")
+    assert server("Ring().read((sock := listener.accept()[0]).fileno(), RECV)") == "hello"
+    client.program.wait_output(r"io_uring_setup\(4\) = \d+")
+
+
+def test_rings_survive_the_switchs_restarts(switch, actor_file, python):
+    program = with_rings(start_actor(switch, actor_file.parent, python, options=[OPTION]))
+    denied = with_rings(start_actor(switch, actor_file.parent, python, "denied"))
+    denied.errno("Ring()")
+    listed = program("(ring := Ring()).probe()")
+
+    def kill_workers_during_a_call():
+        [creator] = wait_until(lambda: children(workers(switch)), lambda: "a creator")
+        for pid in workers(switch):
+            os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: not Path(f"/proc/{creator}/fd/3").exists(), lambda: "the end of the creator")
+
+    program.begin("len([Ring().close() for _ in range(100)])")
+    kill_workers_during_a_call()
+    assert program.end() == 100
+    for restart in (lambda: None, lambda: switch.cli("up", "--upgrade"), switch.restart):
+        restart()
+        assert program("ring.probe(), read_file(ring), read_file(), 16 in Ring().refused()") == [
+            listed,
+            "hello",
+            "hello",
+            True,
+        ]
+        assert OPTION in switch.cli("inspect", "denied")
+    program.close()
+    denied.close()
+
+
+@pytest.mark.extended
+def test_a_released_switch_refuses_the_option_until_it_is_upgraded(new_switch, appswitch_command, public):
+    switch, versions = new_switch(), Versions(appswitch_command, public, "0.7.0")
+    use(switch, versions.released)
+    switch.up()
+    use(switch, versions.today)
+    assert OPTION in switch.check(["true"], options=[OPTION], status=125).stderr
+    switch.cli("up", "--upgrade")
+    switch.check(["true"], options=[OPTION], status=0)
