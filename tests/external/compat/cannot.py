@@ -53,7 +53,7 @@ IMPOSSIBLE = (
     ),
     Impossible("broadcast", "sendto()", "ENETUNREACH", ("broadcast",), "as without a route"),
     Impossible(
-        "io_uring",
+        "io_uring without `--io-uring`",
         "io_uring_setup()",
         "ENOSYS",
         ("io_uring",),

@@ -44,9 +44,8 @@ def test_the_probe_lists_exactly_what_the_kernel_allows(ring_actor, native):
     program = ring_actor()
     supported, listed = set(native("Ring().probe()")), set(program("Ring().probe()"))
     assert listed == {each for each in supported if each < 64} - CONNECTING - NEVER
-    assert set(program("Ring().refused()")) >= supported - listed
-    assert not set(program("Ring().refused()")) & listed
-    assert native("Ring().refused()") == []
+    assert supported & set(program("Ring(SQE128).refused()")) == supported - listed
+    assert native("Ring(SQE128).refused()") == []
 
 
 def test_a_program_cannot_get_a_ring_that_escapes_the_restrictions(ring_actor, native):
@@ -106,6 +105,7 @@ def test_a_ring_from_outside_cannot_be_sent_or_taken(ring_actor, native):
     [("--sandbox", "a sandbox"), ("--generator=ptrace", "tracer"), ("--trap-epoll", "epoll")],
 )
 def test_unsupported_combinations_are_refused_at_the_start(shared, other, reason):
-    errors = shared.check(["true"], options=[OPTION, other], status=125).stderr
+    user = ["--user=64201:64201"] if shared.mode.program_owner.uid == 0 else []  # root cannot have a sandbox
+    errors = shared.check(["true"], options=[OPTION, other, *user], status=125).stderr
     assert f"{OPTION} cannot be used with" in errors
     assert reason in errors

@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 
 def workers(switch):
-    return [row["pid"] for row in switch.ask("status")["processes"] if row["name"].startswith("worker")]
+    return [row["pid"] for row in switch.ask("status")["processes"] if row["role"].startswith("worker")]
 
 
 def children(pids):
@@ -82,7 +82,7 @@ def test_rings_survive_the_switchs_restarts(switch, actor_file, python):
     listed = program("(ring := Ring()).probe()")
 
     def kill_workers_during_a_call():
-        [creator] = wait_until(lambda: children(workers(switch)), lambda: "a creator")
+        creator, *_ = wait_until(lambda: children(workers(switch)), lambda: "a creator")
         for pid in workers(switch):
             os.kill(pid, signal.SIGKILL)
         wait_until(lambda: not Path(f"/proc/{creator}/fd/3").exists(), lambda: "the end of the creator")

@@ -15,7 +15,7 @@ SETUP, ENTER, REGISTER = 425, 426, 427
 NOP, SENDMSG, ACCEPT, CONNECT, READ, WRITE, SEND, RECV = 0, 9, 13, 16, 22, 23, 26, 27
 SOCKET, URING_CMD, SEND_ZC, SENDMSG_ZC, BIND, LISTEN = 45, 46, 47, 48, 56, 57
 REGISTER_BUFFERS, PROBE, RESTRICTIONS, ENABLE_RINGS, RING_FDS = 0, 8, 11, 12, 20
-ASYNC, MORE, FAST_OPEN = 1 << 4, 1 << 1, socket.MSG_FASTOPEN
+SQE128, ASYNC, MORE, FAST_OPEN = 1 << 10, 1 << 4, 1 << 1, socket.MSG_FASTOPEN
 
 ring_libc = ctypes.CDLL(None, use_errno=True)
 
@@ -51,8 +51,9 @@ class Ring:
         self.params = memory(bytes(8) + struct.pack("I108x", flags))
         self.fd = system_call(SETUP, entries, self.params)
         self._sq, self._cq = struct.unpack_from("7I", self.params, 40), struct.unpack_from("6I", self.params, 80)
+        (entries,) = struct.unpack_from("I", self.params)
         self._rings = mmap.mmap(self.fd, self._sq[6] + 4 * entries)
-        self._entries = mmap.mmap(self.fd, 64, offset=0x10000000)
+        self._entries = mmap.mmap(self.fd, entries * (128 if flags & SQE128 else 64), offset=0x10000000)
         self._submitted = self._completed = 0
 
     def close(self):
@@ -63,7 +64,7 @@ class Ring:
     def submit(self, operation, fd=-1, buffer=None, length=0, offset=0, flags=0, tail=b"", entry_flags=0):
         address = 0 if buffer is None else ctypes.addressof(buffer)
         entry = struct.pack("BBHiQQIIQ", operation, entry_flags, 0, fd, offset, address, length, flags, 0)
-        self._entries[:] = entry + tail.ljust(24, b"\0")
+        self._entries[:64] = entry + tail.ljust(24, b"\0")
         self._submitted += 1
         struct.pack_into("I", self._rings, self._sq[1], self._submitted)
         system_call(ENTER, self.fd, 1, 0, 0, 0, 0)

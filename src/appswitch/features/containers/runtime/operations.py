@@ -43,6 +43,7 @@ from appswitch.features.containers.runtime import (
     network,
     network_sharing,
     placement,
+    profile,
     runc,
     selinux,
     sharing,
@@ -193,7 +194,8 @@ class _RuntimeCall:
         notes = BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts)
         fds: list[int] = []
         if not notes.mode.native:
-            check_request(container_options.request)
+            if check_request(container_options.request).options.io_uring:
+                profile.check_io_uring(config["linux"].get("seccomp"))
             notes, mounts = _own_files(notes, config, facts.folder or str(bundle))
             config, fds = spec.for_runc(config, first_fd, mounts), init.descriptors(self._init)
         _write(bundle / NOTES_FILE, notes.document())

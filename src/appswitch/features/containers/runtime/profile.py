@@ -11,6 +11,7 @@ from typing import Any
 
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import FilterAssembler
+from appswitch.model.identity import Refusal
 
 MARK, _MARK_ARGUMENT = 0x61707377, 5
 _CALLS = {
@@ -27,10 +28,7 @@ def allow_marked_calls(profile: dict[str, Any]) -> dict[str, Any]:
     """Return the OCI seccomp profile with the marked calls allowed."""
     rules, default = profile.get("syscalls") or [], profile["defaultAction"]
     for name in _CALLS:
-        # In libseccomp, the first unconditional rule overrides all others. runc skips rules with the default action.
-        unconditional = (rule for rule in rules if name in rule["names"] and not rule.get("args"))
-        first = next((rule for rule in unconditional if rule["action"] != default), None)
-        if first is not None:
+        if (first := _deciding_rule(rules, default, name)) is not None:
             if first["action"] == _ALLOW:
                 continue
             rules = [rule | {"names": [other for other in rule["names"] if other != name]} for rule in rules]
@@ -38,6 +36,26 @@ def allow_marked_calls(profile: dict[str, Any]) -> dict[str, Any]:
         if default != _ALLOW:
             rules = [*rules, {"action": _ALLOW} | _mark_condition(name, "SCMP_CMP_EQ")]
     return profile | {"syscalls": [rule for rule in rules if rule["names"]]}
+
+
+def check_io_uring(profile: dict[str, Any] | None) -> None:
+    """Raise Refusal if the profile denies rings. A label must not loosen what an administrator may have required."""
+    if not profile:
+        return
+    rules, default = profile.get("syscalls") or [], profile["defaultAction"]
+    for name in ("io_uring_setup", "io_uring_enter", "io_uring_register"):
+        rule = _deciding_rule(rules, default, name)
+        if (default if rule is None else rule["action"]) not in (_ALLOW, "SCMP_ACT_LOG"):
+            raise Refusal(
+                f"--io-uring cannot work, because the container's seccomp profile denies {name}: give it a profile "
+                "that allows io_uring_setup, io_uring_enter and io_uring_register"
+            )
+
+
+def _deciding_rule(rules: list[dict[str, Any]], default: str, name: str) -> dict[str, Any] | None:
+    """Return the call's first unconditional rule, which overrides all others. runc skips those with the default."""
+    unconditional = (rule for rule in rules if name in rule["names"] and not rule.get("args"))
+    return next((rule for rule in unconditional if rule["action"] != default), None)
 
 
 def _mark_condition(name: str, comparison: str) -> dict[str, Any]:
