@@ -45,7 +45,6 @@ from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.inspection.failover_clients import FailoverClients
 from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.options import ProgramOptions
-from appswitch.trap.ring_creators import RingCreators
 from appswitch.trap.signals.failed_calls import FailedCalls
 from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.slow_paths import SlowPaths
@@ -266,8 +265,7 @@ class TrappedProgram:
         self.landlock_warnings: set[str] = set()
         self.hostname_ports = HostnamePorts(number, identity.vip)
         self.failover_clients = FailoverClients()
-        #: With `--io-uring`, this is created for its first ring.
-        self.ring_creators: RingCreators | None = None
+        #: Whether the supervisor has been told that it has asked for an io_uring in vain.
         self.was_denied_ring = False
         self.interruptions = Interruptions()
         if options.io_uring:  # a completion interrupts a trapped call, like a signal with SA_RESTART

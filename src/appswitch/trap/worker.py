@@ -68,6 +68,7 @@ from appswitch.trap.other_hosts.relay_client import RelayClient
 from appswitch.trap.other_hosts.remote_connect import RemoteConnects
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
 from appswitch.trap.recovery.pending_installs import PendingInstalls
+from appswitch.trap.ring_creators import RingCreators
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 
@@ -141,6 +142,7 @@ class Worker:
         self.events: Final = Events(self.counters)
         self.pending: Final = PendingCalls(settings.pending, self.events)  # the calls that are not answered yet
         self.notices = Notices(self.table, self.events)
+        self.ring_creators: dict[int, RingCreators] = {}  # by program, from its first io_uring
         self.wake_ups: Final = WakeUps(self.events)  # chooses on which processor programs resume
         self.pending_binds = PendingBinds(settings.pending + ".bind")
         self.pending_installs: Final = PendingInstalls(f"{settings.run_dir}/state/installs-{settings.index}")
@@ -308,6 +310,7 @@ class Worker:
         self.accepted.forget_program(program.number)
         self.bound_clients.forget_program(program)
         self.port_claims.forget_program(program)
+        self.ring_creators.pop(program.number, None)  # timers end those that remain
         self.udp_ports.forget_program(program)
         identity = program.identity
         if not any(other.identity.vip == identity.vip for other in self.programs.values()):

@@ -5,9 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from support.modes import MYSELF
-from system.rings.using import OPTION, with_rings
-from system.service.acting import start_actor
+from support.modes import Person
+from system.rings.using import OPTION
 
 DISABLED, GROUP = (Path("/proc/sys/kernel", name) for name in ("io_uring_disabled", "io_uring_group"))
 OTHER_GROUP = 64210
@@ -38,17 +37,14 @@ def test_the_setting_applies_as_natively(shared, ring_actor, native):
     assert "kernel.io_uring_disabled" in shared.check(["true"], options=[OPTION], status=125).stderr
 
 
-def test_the_programs_groups_count_and_not_the_switchs(new_switch, mode, actor_file, python):
-    switch = new_switch()
-    line = [switch.command_line([], user=mode.switch_owner)[0], "up", *mode.up_options]
-    ids = [f"--reuid={mode.switch_owner.uid}", f"--regid={mode.switch_owner.gid}", f"--groups={OTHER_GROUP}"]
-    assert switch.start(["setpriv", *ids, *line], "up", MYSELF).wait() == 0
+def test_the_programs_groups_count_and_not_the_switchs(shared, ring_actor):
+    owner = shared.mode.program_owner
+    program = ring_actor(user=Person(owner.uid, OTHER_GROUP))
+    if owner.uid == 0:
+        program(f"os.setgid({OTHER_GROUP}); os.setuid(64201)")
     DISABLED.write_text("1")
-    GROUP.write_text(str(OTHER_GROUP))
-    program = with_rings(start_actor(switch, actor_file.parent, python, options=[OPTION]))
-    if mode.program_owner.uid == 0:
-        program(f"os.setgroups([{OTHER_GROUP}]); os.setresuid(64201, 64201, 0)")
-        assert program.errno("Ring().close()") is None
-        program("os.seteuid(0); os.setgroups([]); os.seteuid(64201)")
+    GROUP.write_text(str(shared.mode.switch_owner.gid))
     assert program.errno("Ring().close()") == "EPERM"
-    program.close()
+    if shared.mode.switch_owner.uid == 0:  # an ordinary user's switch cannot join a group
+        GROUP.write_text(str(OTHER_GROUP))
+        assert program.errno("Ring().close()") is None

@@ -1,15 +1,18 @@
 """Programs use rings with `--io-uring`: in threads, under signals, and across restarts of the switch."""
 
+import json
 import os
 import signal
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from appswitch.linux.process import procfs
 from appswitch.trap import ring_creators
 from support.program import wait_until
 from support.released import Versions, use
-from system.rings.using import OPTION, with_rings
+from system.rings.using import OPTION, SOURCES, with_rings
 from system.service.acting import start_actor
 
 pytestmark = pytest.mark.slow
@@ -57,6 +60,44 @@ def test_many_threads_get_rings_and_no_process_remains(shared, ring_actor):
     count = 5 * ring_creators.MAX_CREATORS
     assert ring_actor()(f"in_threads(read_file, {count})") == ["hello"] * count
     wait_until(lambda: not children(workers(shared)), lambda: "the end of the creators")
+
+
+@pytest.mark.security
+def test_a_stalled_creator_delays_only_its_own_call(shared, ring_actor):
+    program = ring_actor()
+    program("import itertools; results = (result_of(lambda: Ring().close()) for _ in itertools.count())")
+    program(
+        "failures = []; thread = threading.Thread(target=lambda: failures.append(next(filter('done'.__ne__, results))))"
+    )
+    program("thread.start()")
+
+    def stall_creator():
+        for pid in children(workers(shared)):
+            with suppress(ProcessLookupError, FileNotFoundError):
+                os.kill(pid, signal.SIGSTOP)
+                assert program("read_file()") == "hello"  # meanwhile the worker has ended it, if it has answered
+                if procfs.status(pid)["State"].startswith("T"):
+                    return pid
+        return None
+
+    os.kill(wait_until(stall_creator, lambda: "a creator that has not answered"), signal.SIGKILL)
+    assert program("thread.join() or failures") == ["ENOMEM"]
+
+
+def test_completions_lose_no_connection(ring_actor):
+    server, client = ring_actor("busy"), ring_actor()
+    server("listener = socket.create_server(('', 80))")
+    server.begin("serve_during_completions(listener, 300)")
+    assert client("sum(socket.create_connection(('busy', 80)).recv(1) == b'!' for _ in range(300))") == 300
+    server.end()
+
+
+def test_an_application_file_has_the_key(shared, python):
+    (folder := shared.work / "rings").mkdir()
+    (folder / "ring.py").write_bytes((SOURCES / "ring.py").read_bytes())
+    command = json.dumps([python, "-Bc", "import ring; print(ring.read_file())"])
+    (folder / "app.toml").write_text(f"[reader]\nonce = {command}\nio-uring = true\n")
+    assert "hello" in shared.control("app", "up", user=shared.mode.program_owner, cwd=folder, status=0).stdout
 
 
 @pytest.mark.parametrize(("restarts", "options"), [(True, []), (False, ["--restart-calls=always"])])

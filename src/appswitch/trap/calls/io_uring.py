@@ -44,11 +44,10 @@ def setup(worker: Worker, program: TrappedProgram, call: Call) -> None:
         raise Failure(errno.EINVAL)
     inputs = io_uring.inputs_of(io_uring.with_flags(params, flags))
     request = RingRequest(call.a0 & _UNSIGNED, inputs, _operations(program), caller)
-    if program.ring_creators is None:
-        program.ring_creators = RingCreators(worker.events)
-    if (creator := program.ring_creators.answered(call.tid, request)) is None:
+    creators = worker.ring_creators.setdefault(program.number, RingCreators(worker.events))
+    if (creator := creators.answered(call.tid, request)) is None:
         waiting = worker.pending.park(program, call)
-        program.ring_creators.wait(call.tid, partial(waiting.resume, partial(worker.handle, setup, program, call)))
+        creators.wait(call.tid, partial(waiting.resume, partial(worker.handle, setup, program, call)))
         return
     try:
         _hand_over(program, call, creator, requested)

@@ -8,7 +8,7 @@ from ..scene import Scene
 POSTGRESQL_18 = Program("PostgreSQL 18", "conda:postgresql")
 FIO = Program("fio", "deb:fio")
 OPTIONS = ["--io-uring"]
-USER = "nobody"
+USER = "daemon"
 
 
 @POSTGRESQL_18.case("io_method=io_uring, with a table that is larger than its buffers")

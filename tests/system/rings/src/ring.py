@@ -12,7 +12,7 @@ import struct
 import threading
 
 SETUP, ENTER, REGISTER = 425, 426, 427
-NOP, SENDMSG, ACCEPT, CONNECT, READ, WRITE, SEND, RECV = 0, 9, 13, 16, 22, 23, 26, 27
+SENDMSG, TIMEOUT, ACCEPT, CONNECT, READ, WRITE, SEND, RECV = 9, 11, 13, 16, 22, 23, 26, 27
 SOCKET, URING_CMD, SEND_ZC, SENDMSG_ZC, BIND, LISTEN = 45, 46, 47, 48, 56, 57
 REGISTER_BUFFERS, PROBE, RESTRICTIONS, ENABLE_RINGS, RING_FDS = 0, 8, 11, 12, 20
 SQE128, ASYNC, MORE, FAST_OPEN = 1 << 10, 1 << 4, 1 << 1, socket.MSG_FASTOPEN
@@ -208,6 +208,16 @@ def under_timer(function, *, restarts):
         return function()
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
+
+
+def serve_during_completions(listener, count):
+    """Answer clients while timeouts of a ring complete, each of which interrupts this thread."""
+    ring = Ring()
+    for index in range(count):
+        ring.submit(TIMEOUT, buffer=memory(struct.pack("qq", 0, index * 2000)), length=1)
+        with listener.accept()[0] as connection:
+            connection.send(b"!")
+        assert result_of(ring.result) == "ETIME"
 
 
 def count_rings():
