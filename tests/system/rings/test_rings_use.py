@@ -108,6 +108,11 @@ def test_frequent_signals_neither_fail_nor_leak_a_ring(ring_actor, restarts, opt
     assert program("count_rings()") == 0
 
 
+def test_an_ignored_signal_does_not_end_a_traced_wait(ring_actor, native):
+    code = "wait_during_ignored_signals(0.2)"
+    assert ring_actor(options=["--restart-calls=always"])(code) == native(code) == "ETIME"
+
+
 def test_a_ring_reads_and_writes_a_connection_and_is_traced(ring_actor):
     server, client = ring_actor("server"), ring_actor(options=["--trace"])
     server("listener = socket.create_server(('', 80))")

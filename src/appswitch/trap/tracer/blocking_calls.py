@@ -41,6 +41,7 @@ _WAITS = {
     "rt_sigtimedwait": (2, -errno.EAGAIN),
     "semtimedop": (3, -errno.EAGAIN),
     "semop": (None, 0),
+    "io_uring_enter": (4, -errno.ETIME),  # it fails with EINTR only if it has submitted nothing
 }
 _IN_MILLISECONDS = ("epoll_wait", "epoll_pwait")
 _RECEIVING = ("read", "readv", "preadv2", "recvfrom", "recvmsg", "recvmmsg", "accept", "accept4")
@@ -59,6 +60,8 @@ _DIVISIBLE_FLAGS = int(socket.MSG_WAITALL | socket.MSG_NOSIGNAL | socket.MSG_MOR
 _TIMESPEC, _IOVEC = struct.Struct("=qq"), struct.Struct("=QQ")
 _MSGHDR = struct.Struct("=16xQQQ")  # msg_iov, msg_iovlen, msg_control
 _IOV_MAX = 1024
+#: Flags of io_uring_enter(2), and the offset of the timeout's address in the struct that the first one announces.
+_EXT_ARG, _ABS_TIMER, _RING_TIMEOUT_OFFSET = 1 << 3, 1 << 5, 16
 
 
 class CallTimeout(NamedTuple):
@@ -106,6 +109,8 @@ def is_timed_wait(number: int, arguments: Sequence[int]) -> bool:
     name = _NAMES.get(number, "")
     if name not in _WAITS or (index := _WAITS[name][0]) is None:
         return False
+    if name == "io_uring_enter":
+        return arguments[3] & (_EXT_ARG | _ABS_TIMER) == _EXT_ARG
     return as_int(arguments[index]) >= 0 if name in _IN_MILLISECONDS else arguments[index] != 0
 
 
@@ -118,6 +123,8 @@ def timeout_of(tid: int, call: Registers) -> CallTimeout | None:
     if name in _WAITS:
         index, result = _WAITS[name]
         argument = 0 if index is None else call.arguments[index]
+        if name == "io_uring_enter":
+            argument = _ring_timeout(tid, argument) if is_timed_wait(call.number, call.arguments) else 0
         if name in _IN_MILLISECONDS:
             seconds = math.inf if as_int(argument) < 0 else as_int(argument) / 1e3
         elif argument:
@@ -134,6 +141,11 @@ def timeout_of(tid: int, call: Registers) -> CallTimeout | None:
     if name == "connect" and deadlines == [math.inf]:
         return None  # the kernel restarts it, so its EINTR is a worker's answer (`trap.transports.full_queue`)
     return CallTimeout(min(deadlines), -errno.EAGAIN) if deadlines else None
+
+
+def _ring_timeout(tid: int, address: int) -> int:
+    """Return the address of the timeout in a struct io_uring_getevents_arg, which is 0 if it has none."""
+    return int.from_bytes(procmem.read(tid, address + _RING_TIMEOUT_OFFSET, 8), "little")
 
 
 def parts_of(tid: int, call: Registers) -> deque[Transfer]:

@@ -16,6 +16,7 @@ SENDMSG, TIMEOUT, ACCEPT, CONNECT, READ, WRITE, SEND, RECV = 9, 11, 13, 16, 22, 
 SOCKET, URING_CMD, SEND_ZC, SENDMSG_ZC, BIND, LISTEN = 45, 46, 47, 48, 56, 57
 REGISTER_BUFFERS, PROBE, RESTRICTIONS, ENABLE_RINGS, RING_FDS = 0, 8, 11, 12, 20
 SQE128, ASYNC, MORE, FAST_OPEN = 1 << 10, 1 << 4, 1 << 1, socket.MSG_FASTOPEN
+GET_EVENTS, EXTENDED = 1, 1 << 3
 
 ring_libc = ctypes.CDLL(None, use_errno=True)
 
@@ -79,7 +80,7 @@ class Ring:
 
     def _completion(self):
         while self._word(self._cq[1]) == self._completed:
-            result_of(system_call, ENTER, self.fd, 0, 1, 1, 0, 0)
+            result_of(system_call, ENTER, self.fd, 0, 1, GET_EVENTS, 0, 0)
         slot = self._cq[5] + 16 * (self._completed & self._word(self._cq[2]))
         completion = struct.unpack_from("iI", self._rings, slot + 8)
         self._completed += 1
@@ -218,6 +219,18 @@ def serve_during_completions(listener, count):
         with listener.accept()[0] as connection:
             connection.send(b"!")
         assert result_of(ring.result) == "ETIME"
+
+
+def wait_during_ignored_signals(seconds):
+    """Wait for a completion that never comes."""
+    ring, timeout = Ring(), memory(struct.pack("qq", 0, int(seconds * 1e9)))
+    extended = memory(struct.pack("16xQ", ctypes.addressof(timeout)))
+    signal.signal(signal.SIGALRM, signal.SIG_IGN)
+    signal.setitimer(signal.ITIMER_REAL, 0.02, 0.02)
+    try:
+        return result_of(system_call, ENTER, ring.fd, 0, 1, GET_EVENTS | EXTENDED, extended, len(extended))
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
 
 
 def count_rings():
