@@ -39,7 +39,9 @@ ALWAYS_PRESENT = {
         strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink urandom utime waitid waitpid
         waitstatus_to_exitcode write writev readv preadv major
     """,
-    "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
+    "resource": (
+        "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_MEMLOCK RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit"
+    ),
     "select": """
         EPOLLERR EPOLLET EPOLLHUP EPOLLIN EPOLLONESHOT EPOLLOUT EPOLLPRI EPOLLRDHUP PIPE_BUF POLLERR POLLHUP POLLIN
         POLLOUT POLLRDHUP epoll poll select

@@ -4,11 +4,12 @@ import subprocess
 
 import pytest
 
+from system.hosts.conftest import actor_on, hosts
 from system.rings.using import OPTION, with_rings
 from system.service.acting import Actor
 from system.service.sharing import actor, actor_file, idle, shared, shared_mode
 
-__all__ = ["actor", "actor_file", "idle", "shared", "shared_mode"]
+__all__ = ["actor", "actor_file", "actor_on", "hosts", "idle", "shared", "shared_mode"]
 
 
 @pytest.fixture

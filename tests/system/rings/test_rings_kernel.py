@@ -2,11 +2,8 @@
 
 import pytest
 
-from system.hosts.conftest import actor_on, hosts
 from system.kernel.using import KERNEL, need_hooks
 from system.rings.using import NEVER, OPTION, with_rings
-
-__all__ = ["actor_on", "hosts"]
 
 pytestmark = [pytest.mark.security, pytest.mark.slow]
 

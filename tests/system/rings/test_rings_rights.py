@@ -1,6 +1,7 @@
 """A ring has the rights and limits of the thread that asks for it, not those of the worker."""
 
 import os
+import resource
 import subprocess
 from contextlib import closing
 from pathlib import Path
@@ -8,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux.isolation import control_groups
+from appswitch.linux.process import rights
 from support.modes import MODES, MYSELF
 from support.program import wait_until
 from support.switch import Switch
@@ -53,10 +55,22 @@ def test_locked_memory_is_limited_as_natively(ring_actor, native):
         each(LIMIT.format(4 * MIB))
         results.append([each.errno(f"Ring().lock({size * MIB})") for size in (1, 5)])
         each(LIMIT.format(0))
-        results[-1].append(each.errno("Ring().close()"))  # newer kernels count the ring itself
+        results[-1].append(each.errno("Ring().close()"))  # some kernels count the ring itself
     assert results[0] == results[1]
     assert results[1][0] is None
     assert results[1][1] == "ENOMEM" or native("os.getuid()") == 0
+
+
+def test_a_creator_takes_the_callers_limit_for_the_kernels_that_count_the_ring_itself(native):
+    native(LIMIT.format(12345))
+    caller = rights.of_thread(native.pid)
+    if not (child := os.fork()):
+        try:
+            with rights.assumed(caller):
+                os._exit(resource.getrlimit(resource.RLIMIT_MEMLOCK) != (12345, 12345))
+        finally:
+            os._exit(2)
+    assert os.waitpid(child, 0)[1] == 0
 
 
 def test_locked_memory_counts_for_the_programs_own_user(as_user):

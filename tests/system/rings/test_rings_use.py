@@ -12,6 +12,7 @@ from appswitch.linux.process import procfs
 from appswitch.trap import ring_creators
 from support.program import wait_until
 from support.released import Versions, use
+from system.kernel.using import KERNEL, need_hooks
 from system.rings.using import OPTION, SOURCES, with_rings
 from system.service.acting import start_actor
 
@@ -158,3 +159,20 @@ def test_a_released_switch_refuses_the_option_until_it_is_upgraded(new_switch, a
     assert OPTION in switch.check(["true"], options=[OPTION], status=125).stderr
     switch.cli("up", "--upgrade")
     switch.check(["true"], options=[OPTION], status=0)
+
+
+@pytest.mark.extended
+def test_rings_connect_hosts_under_the_kernel_generator(hosts, actor_on):
+    need_hooks()
+    one, two = lab = hosts(2)
+    lab.up()
+    server, client = (
+        with_rings(actor_on(host, name, ip=ip, options=[*KERNEL, OPTION]))
+        for host, name, ip in ((one, "server", "10.99.7.1"), (two, "client", "10.99.7.2"))
+    )
+    server("listener = socket.create_server(('', 80)); ring = Ring()")
+    connect = "Ring().connect((sock := socket.socket()).fileno(), '10.99.7.1', 80)"
+    wait_until(lambda: client.errno(connect) is None, lambda: "a connection")
+    client("Ring().do(SEND, sock.fileno(), memory(b'hello'), 5)")
+    fd, peer = server("ring.accept(listener.fileno())")
+    assert (peer, server(f"ring.read({fd}, RECV)")) == ("10.99.7.2", "hello")

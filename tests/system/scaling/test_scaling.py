@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.launch import epoll_filter, sandbox_filter
+from appswitch.launch import epoll_filter, io_uring_filter, sandbox_filter
 from appswitch.table.store import read_programs
 from appswitch.trap.calls import HANDLERS
 from support import modes, needs
@@ -93,12 +93,13 @@ def at_scale(switch: Switch, python: str, scale: int, counts: Path) -> Iterator[
 
 
 def test_every_handler_has_an_operation() -> None:
-    """A sandbox's checks of a process ID are exempt: they read two namespaces, and no list.
+    """A sandbox's checks of a process ID are exempt: they read two namespaces, and no list. Nor do io_uring's.
 
     test_trap_epoll.py covers the trap of epoll_ctl().
     """
     assert not HANDLERS.keys() - {
         *epoll_filter.TRAPPED,
+        *io_uring_filter.TRAPPED,
         *sandbox_filter.TRAPPED,
         *OPERATIONS,
         *(name.partition("_")[0] for name in OPERATIONS),
