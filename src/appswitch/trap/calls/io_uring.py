@@ -54,7 +54,7 @@ def setup(worker: Worker, program: TrappedProgram, call: Call) -> None:
     except OSError as error:
         if error.errno in CANCELLED:
             return  # the ring is kept for the call's repetition
-        program.fail(call, error.errno or errno.ENOMEM)
+        program.answer(call, error.errno or errno.ENOMEM)
     creator.release()
 
 
