@@ -70,7 +70,7 @@ class Scene:
             Mock(),
             decide,
             DnsFilter(table, Mock(), list, is_strict=False),
-            SimpleNamespace(search=(), search_domains=list, refresh=lambda: self.host_file),
+            SimpleNamespace(search=(), search_domains=list, refresh=lambda: self.host_file, extend_timeout=list),
         )
 
     def _serve(self, message, *arguments):
