@@ -20,7 +20,7 @@ a hostile program from getting past the switch:
 - The switch never connects, binds or listens on a socket of the host again, so a program cannot reuse one for another
   destination.
 - The seccomp filter allows only TCP, Unix, netlink and `AF_ALG` sockets, IP datagram sockets such as UDP, and raw ICMP
-  in containers. It refuses TCP Fast Open, setns() and 32-bit socket calls.
+  for root and in containers. It refuses TCP Fast Open, setns() and 32-bit socket calls.
 - The filter refuses io_uring. With `--io-uring`, the switch creates each ring, and the kernel denies it the operations
   that create, bind, connect, accept or send. A program that has inherited another ring is refused.
 - UDP, UDP-Lite, ping, multicast and abstract Unix sockets stay in the program's namespace, unless the policy lets the

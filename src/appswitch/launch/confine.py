@@ -74,7 +74,7 @@ def ptrace_filter_for(generator: str, *, sandbox: bool = False) -> bytes | None:
         return None
     from appswitch.launch import ptrace_filter  # imported late, because few programs need it
 
-    return ptrace_filter.build(intercepted or (), sandbox=sandbox)
+    return ptrace_filter.build(intercepted or (), sandbox=sandbox, raw_icmp=os.geteuid() == 0)
 
 
 def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover:
@@ -105,7 +105,9 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         if ptrace_filter is not None:
             seccomp.install(prefix + ptrace_filter, listener=False)
             return handover(None, program_namespace, diags)
-        main = filter.build(debuggers=plan.traps_debuggers, sandbox=plan.sandbox, io_uring=plan.io_uring)
+        main = filter.build(
+            raw_icmp=not plan.user, debuggers=plan.traps_debuggers, sandbox=plan.sandbox, io_uring=plan.io_uring
+        )
         listener = seccomp.install(prefix + main)
     except seccomp.AlreadyFiltered:
         raise LaunchError(

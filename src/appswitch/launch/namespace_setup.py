@@ -47,7 +47,7 @@ _PING_GROUPS = ((0, 2147483647), (0, 65535))
 _RP_FILTER = "net/ipv4/conf/all/rp_filter"
 # Without a virtual IPv6 address, queries to IPv6 resolvers need a source address that replies can reach. It is marked
 # deprecated, so that getaddrinfo(3) does not prefer IPv6.
-_LINK_LOCAL = "fe80::1"
+LINK_LOCAL_SOURCE = "fe80::1"
 # The IPv4 multicast and broadcast prefixes, and the IPv6 multicast prefix, as in model.address.is_multicast.
 _MULTICAST_V4 = ("224.0.0.0", 4)
 _BROADCAST = ("255.255.255.255", 32)
@@ -226,7 +226,7 @@ def add_link_local_to_loopback(plan: NamespacePlan) -> None:
     """Give `lo` the link-local address that `populate` has given the device, if any. Raises OSError."""
     if not any(":" in address for address in plan.addresses):
         with netlink.RouteSocket() as route:
-            for message in _address_messages(LOOPBACK_INDEX, _LINK_LOCAL, deprecated=True):
+            for message in _address_messages(LOOPBACK_INDEX, LINK_LOCAL_SOURCE, deprecated=True):
                 engine_devices.try_change(route, message)
 
 
@@ -307,7 +307,7 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
     if ipv6:
         if not (source := next((address for address in addresses if ":" in address), "")):
-            source = _LINK_LOCAL
+            source = LINK_LOCAL_SOURCE
             messages += _address_messages(index, source, deprecated=True)
         messages.append(netlink.default_route_message(index, socket.AF_INET6, source))
         if not plan.has_local_multicast:

@@ -23,7 +23,7 @@ _PROCEEDING_IOCTL = 0x894B
 _CLONE_UNTRACED = 0x00800000
 
 
-def build(intercepted: Collection[str], *, sandbox: bool = False) -> bytes:
+def build(intercepted: Collection[str], *, sandbox: bool = False, raw_icmp: bool = False) -> bytes:
     """Return the filter. `intercepted` names the calls that an outer listener intercepts."""
     asm = classic.FilterAssembler()
     asm.load_arch()
@@ -53,4 +53,4 @@ def build(intercepted: Collection[str], *, sandbox: bool = False) -> bytes:
 
     asm.label("main-filter")
     exceptions = dict.fromkeys(intercepted, classic.TRAP | SIGNAL_DATA)
-    return asm.assemble() + filter.build(classic.TRACE, exceptions, sandbox=sandbox)
+    return asm.assemble() + filter.build(classic.TRACE, exceptions, sandbox=sandbox, raw_icmp=raw_icmp)

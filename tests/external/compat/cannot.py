@@ -25,7 +25,7 @@ IMPOSSIBLE = (
     ),
     Impossible("SCTP, one-to-many; DCCP", "socket()", "ESOCKTNOSUPPORT", ("SCTP, one-to-many", "DCCP")),
     Impossible(
-        "raw sockets (BusyBox's `ping`, `nmap -sS`)",
+        "raw sockets other than root's for ICMP (`nmap -sS`)",
         "socket()",
         "EPERM",
         ("raw", "raw, IPv6"),

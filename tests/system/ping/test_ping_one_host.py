@@ -71,6 +71,31 @@ def test_iputils_under_each_generator(host, pinger_on, generator):
     assert "Packet filtered" in denied.stdout
 
 
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+def test_only_root_pings_with_a_raw_socket_and_the_policy_applies(host, pinger_on, generator):
+    name, options = f"raw-{generator}", [f"--generator={generator}"]
+    pinger_on(host, name, tags=["group=shop"])
+    ping = [need("busybox"), "ping", "-c1", "-W30", name]
+    result = host.check(ping, options=options, tags=["group=shop"])
+    if host.mode.program_owner.uid:
+        assert "permission denied" in result.stderr
+        return
+    assert "1 packets received" in result.stdout
+    guest = host.run(ping, name=f"{name}-guest", options=options, tags=["group=guests"])
+    wait_until(lambda: denials(host, f"{name}-guest"), lambda: str(guest))
+    guest.stop()
+
+
+@pytest.mark.parametrize("protocol", ["IPPROTO_UDP", "IPPROTO_ICMPV6"])
+def test_the_source_of_an_outside_ipv6_address_can_be_bound(host, pinger_on, protocol):
+    program = pinger_on(host)
+    program(f"probe = socket(AF_INET6, SOCK_DGRAM); probe.connect(({GIT6!r}, 7))")
+    program(f"sock = socket(AF_INET6, SOCK_DGRAM, {protocol}); sock.bind((probe.getsockname()[0], 0))")
+    message, port = (b"echo", 7) if protocol == "IPPROTO_UDP" else (b"\x80" + bytes(7) + b"echo", 0)
+    program(f"sock.settimeout(TIMEOUT); sock.sendto({message}, ({GIT6!r}, {port}))")
+    assert program("sock.recv(100).endswith(b'echo')")
+
+
 @launcher.with_compiled_parts
 def test_both_launchers_allow_icmp_sockets(host, appswitch_command):
     person = host.mode.program_owner

@@ -19,6 +19,7 @@ from socket import (
     AF_INET,
     AF_INET6,
     AF_UNIX,
+    IPPROTO_ICMPV6,
     IPPROTO_IP,
     IPPROTO_IPV6,
     IPPROTO_TCP,
@@ -62,6 +63,8 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
             if family in (AF_INET, AF_INET6) and sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_UDP:
                 _bind_udp(worker, program, call, sock)
+            elif family == AF_INET6 and sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_ICMPV6:
+                _bind_icmpv6(program, call, sock)
             elif family == AF_UNIX and (apparent_family := _apparent_family(worker, program, sock)):
                 _refuse(program, call, apparent_family)
             else:
@@ -208,6 +211,16 @@ def _refuse(program: TrappedProgram, call: Call, family: int) -> None:
     raise Failure(errno.EINVAL)
 
 
+def _bind_icmpv6(program: TrappedProgram, call: Call, sock: Borrowed) -> None:
+    """Bind a socket for ping if its address lacks a scope. Leave any other to the kernel."""
+    length = as_int(call.a2)
+    given = program.read(call, call.a1, length) if sockaddr.IN6_MINIMUM <= length <= sockaddr.MAX_SIZE else b""
+    if (raw := own_addresses.with_scope(sock, given)) == given or is_of_host(sock):
+        program.proceed(call)
+    else:
+        program.answer(call, raw_bind(sock.fileno(), raw))
+
+
 def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     """Bind a UDP socket, and notify the relay before answering, so that other hosts learn of the port."""
     length = as_int(call.a2)
@@ -217,7 +230,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
         program.proceed(call)
         return
     given = program.read(call, call.a1, length)
-    raw = own_addresses.for_bind(worker.table, program.identity.vip, given)
+    raw = own_addresses.with_scope(sock, own_addresses.for_bind(worker.table, program.identity.vip, given))
     landlock.check_bind(program, call, sock, raw)
     cookie = cookie_of(sock)
     port = int.from_bytes(raw[2:4], "big")

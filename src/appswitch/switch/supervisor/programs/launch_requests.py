@@ -84,6 +84,7 @@ class LaunchRequests:
             host_files.hosts(hosts, hostname, address),
             b"" if own_sources == sources else own_sources,
             _filter(
+                raw_icmp=client.uid == 0,
                 debuggers=options.allows_signal_tracer,
                 sandbox=options.sandbox,
                 epoll=options.traps_epoll,
@@ -134,9 +135,9 @@ class LaunchRequests:
 
 
 @cache
-def _filter(*, debuggers: bool, sandbox: bool, epoll: bool, io_uring: bool) -> bytes:
+def _filter(*, raw_icmp: bool, debuggers: bool, sandbox: bool, epoll: bool, io_uring: bool) -> bytes:
     prefix = landlock_filter.build() + (epoll_filter.build() if epoll else b"")
-    return prefix + filter.build(debuggers=debuggers, sandbox=sandbox, io_uring=io_uring)
+    return prefix + filter.build(raw_icmp=raw_icmp, debuggers=debuggers, sandbox=sandbox, io_uring=io_uring)
 
 
 def _bytes(value: str) -> bytes:
