@@ -50,7 +50,8 @@ ALWAYS_PRESENT = {
         ITIMER_REAL NSIG SIGABRT SIGALRM SIGBUS SIGCHLD SIGCONT SIGFPE SIGHUP SIGILL SIGINT SIGKILL SIGPIPE SIGPROF
         SIGQUIT SIGSEGV SIGSYS SIGTERM SIGTRAP SIGTSTP SIGTTIN SIGURG SIGUSR1 SIGUSR2 SIGVTALRM SIGWINCH SIGXFSZ
         SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler getsignal
-        pthread_sigmask raise_signal set_wakeup_fd setitimer siginterrupt signal sigwait strsignal valid_signals
+        pthread_kill pthread_sigmask raise_signal set_wakeup_fd setitimer siginterrupt signal sigwait strsignal
+        valid_signals
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE

@@ -324,6 +324,16 @@ def descriptors_of_kind(tid: int, link: str) -> list[int]:
     return [number for number, target in links(tid).items() if target == link]
 
 
+def all_descriptors_of_kind(pid: int, link: str) -> list[int]:
+    """Like `descriptors_of_kind`, but raise OSError if any descriptor cannot be examined."""
+    numbers = []
+    for name in os.listdir(f"/proc/{pid}/fd"):
+        with suppress(FileNotFoundError):  # it was closed meanwhile
+            if os.readlink(f"/proc/{pid}/fd/{name}") == link:
+                numbers.append(int(name))
+    return numbers
+
+
 def descriptors_below(process: int | str, directory: str) -> list[int]:
     """Return the numbers of a process's descriptors for files in this directory."""
     numbers = []

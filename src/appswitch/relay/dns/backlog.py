@@ -18,7 +18,7 @@ from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 
 #: A burst counts as long after this many queries for which the device was never empty.
-LONG_BURST = 512
+LONG_BURST = 256
 #: While a program has a backlog, bursts of up to this many queries still overtake it.
 _SHORT_BURST = 2 * QUERIES_PER_TURN
 #: The limit for all programs together. One program can use two thirds of it, and further queries are dropped.
@@ -30,7 +30,7 @@ _SLOW_BACKLOG = 1024
 
 
 class QueryBacklog:
-    """Calls `resolve` for each query in its turn, and `on_slow` for each one that will wait for long.
+    """Calls `resolve` for each query in its turn, and `on_slow` again and again while a backlog is long.
 
     `resolve` also gets a function to call once the query is answered. While many are not, the others stay here.
     """
@@ -53,9 +53,7 @@ class QueryBacklog:
         waiting = self._waiting[program]
         if burst <= (_SHORT_BURST if waiting else LONG_BURST) or len(packet.payloads) != 1:
             return False
-        if waiting >= _SLOW_BACKLOG:
-            self._on_slow()
-        self._waiting[program] += 1
+        self._count(program, 1)
         start = partial(self._start, program, packet.raw, packet.offload)
         self._queue.enqueue(program, start, partial(self._drop, program), units_of(packet.raw))
         return True
@@ -66,11 +64,16 @@ class QueryBacklog:
         self._queue.forget(program)
 
     def _start(self, program: RelayProgram, raw: bytes, offload: Unfinished, on_done: Callback) -> None:
-        self._waiting[program] -= 1
+        self._count(program, -1)
         packet = packets.parse(raw, offload)
         assert packet is not None, "it has been parsed before"
         self._resolve(program, packet, on_done)
 
     def _drop(self, program: RelayProgram) -> None:
-        self._waiting[program] -= 1
+        self._count(program, -1)
         self._stats.add("dns_dropped")
+
+    def _count(self, program: RelayProgram, change: int) -> None:
+        self._waiting[program] += change
+        if self._waiting[program] >= _SLOW_BACKLOG:
+            self._on_slow()

@@ -12,7 +12,7 @@ from appswitch.dns import resolv_conf
 from appswitch.model.virtual_ip import resolver_address
 
 FILE_NAME = "resolv.conf"
-#: Seconds for which the longer timeout stays in the file after the last query that had to wait for long.
+#: Seconds for which the longer timeout stays in the file after the relay's backlog has become short.
 EXTENSION_TIME = 10.0
 
 log = logging.getLogger("appswitch.relay")

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import errno
 import os
-from contextlib import suppress
 
 from appswitch.linux.isolation import control_groups
-from appswitch.linux.process import closing
+from appswitch.linux.process import closing, procfs
 from appswitch.linux.syscalls import io_uring
 from appswitch.model.identity import Refusal
 
@@ -25,7 +24,7 @@ def check(pid: int) -> None:
             "kernel.io_uring_disabled and the seccomp profile of a container around it, or leave the option out"
         )
     try:
-        inherited = _rings_of(pid)
+        inherited = procfs.all_descriptors_of_kind(pid, closing.RING_LINK)
         group = control_groups.other_memory_group(pid)
     except OSError as error:
         raise Refusal(
@@ -42,13 +41,3 @@ def check(pid: int) -> None:
             "--io-uring cannot be used, because the switch cannot charge a ring's memory to this program: make the "
             "cgroup file system writable for it (in a systemd unit, ProtectControlGroups=no), or leave the option out"
         )
-
-
-def _rings_of(pid: int) -> list[int]:
-    """Return the descriptors of a process's rings. Unlike `procfs.links`, this raises OSError if it cannot know."""
-    numbers = []
-    for name in os.listdir(f"/proc/{pid}/fd"):
-        with suppress(FileNotFoundError):  # it was closed meanwhile
-            if os.readlink(f"/proc/{pid}/fd/{name}") == closing.RING_LINK:
-                numbers.append(int(name))
-    return numbers
