@@ -19,6 +19,10 @@ MAX_IN_FLIGHT = 4096
 MAX_QUEUED = 16384
 #: Seconds after which a waiting job is rejected instead of started. The C library has given up by then.
 MAX_WAIT = 10.0
+#: The same for clients that have the C library's longest timeout.
+MAX_EXTENDED_WAIT = 60.0
+#: A queue counts as long with this many jobs of all owners, which take a few tenths of a second.
+LONG_QUEUE = 256
 #: How many queries from one source are handled before others are served. Each costs as much as many datagrams.
 QUERIES_PER_TURN = 4
 _UNIT_SIZE = 512
@@ -40,11 +44,16 @@ class _Job(NamedTuple):
 
 
 class FairQueue:
-    """Starts or rejects each job, in the order in which its owner has submitted them."""
+    """Starts or rejects each job, in the order in which its owner has submitted them.
 
-    def __init__(self, timers: Timers, max_running: int, max_queued: int, max_wait: float | None = None) -> None:
+    `on_long` is called again and again while many jobs wait. It must make the clients wait longer, so that the jobs
+    may wait for `MAX_EXTENDED_WAIT`.
+    """
+
+    def __init__(self, timers: Timers, max_running: int, max_queued: int, on_long: Callback | None = None) -> None:
         self._now = timers.now
-        self._max_wait = MAX_WAIT if max_wait is None else max_wait
+        self._on_long = on_long
+        self._max_wait = MAX_WAIT if on_long is None else MAX_EXTENDED_WAIT
         self._running = FairShare(max_running)
         self._queued = FairShare(max_queued)
         self._max_units = max_running
@@ -68,6 +77,9 @@ class FairQueue:
         else:
             reject()
 
+    def is_empty(self) -> bool:
+        return not self._queues
+
     def forget(self, owner: Hashable) -> None:
         """Drop the waiting jobs of an owner that has ended, and count its running ones as done."""
         self._queues.pop(owner, None)
@@ -88,6 +100,8 @@ class FairQueue:
     def _schedule(self) -> None:
         if self._queues and not self._timer.pending:
             self._timer.start(0)
+            if self._on_long is not None and sum(map(len, self._queues.values())) >= LONG_QUEUE:
+                self._on_long()
 
     def _serve_queues(self) -> None:
         for _ in range(QUERIES_PER_TURN):

@@ -13,7 +13,7 @@ import pytest
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
-from appswitch.dns import resolv_conf
+from appswitch.dns import admission, resolv_conf
 from appswitch.linux.network import device
 from appswitch.relay.dns import backlog, resolver_file
 from appswitch.relay.packets import packets
@@ -214,7 +214,7 @@ def test_new_lookups_wait_longer_only_during_a_backlog(bench: Bench, tmp_path: P
     def timeout() -> float:
         return resolv_conf.parse((tmp_path / resolver_file.FILE_NAME).read_text()).timeout
 
-    monkeypatch.setattr(backlog, "_SLOW_BACKLOG", 16)
+    monkeypatch.setattr(admission, "LONG_QUEUE", 16)
     with bench.attach(1) as program:
         usual = timeout()
         send_burst(bench, program, PACKET_BUDGET)

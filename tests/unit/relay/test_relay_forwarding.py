@@ -17,7 +17,7 @@ def test_a_program_gets_no_stand_in_for_its_own_overload(monkeypatch):
     clock = ManualClock(Timers)
     resolvers = Mock()
     stand_ins = Mock()
-    forwarding = Forwarding(clock.timers, Mock(), resolvers, Mock(), Mock(), Mock(), Mock(), stand_ins, Mock())
+    forwarding = Forwarding(clock.timers, Mock(), resolvers, Mock(), Mock(), Mock(), Mock(), stand_ins, Mock(), Mock())
     asker = Mock(container=None, by_gateway=False)
     query = Mock(program_id=1, asker=asker, message=bytes(dnslib.DNSRecord.question("a.far").pack()))
     answers = []

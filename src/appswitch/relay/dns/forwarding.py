@@ -33,10 +33,11 @@ class Forwarding:
     _recent: RecentAnswers
     _stand_ins: StandIns
     _stats: Stats
+    _on_long_queue: Callback
 
     def __post_init__(self) -> None:
         max_in_flight = min(admission.MAX_IN_FLIGHT, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4)
-        self._admission = admission.FairQueue(self._timers, max_in_flight, admission.MAX_QUEUED)
+        self._admission = admission.FairQueue(self._timers, max_in_flight, admission.MAX_QUEUED, self._on_long_queue)
 
     def ask(self, query: ProgramQuery, deliver: OnAnswer) -> None:
         """Ask an upstream resolver, as soon as it is the query's turn.

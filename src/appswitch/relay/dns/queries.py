@@ -75,7 +75,16 @@ class DnsQueries:
         self._hosts_file = HostsFile()
         stand_ins = StandIns(timers, table, resolver_file.search_domains)
         self._upstream = Forwarding(
-            timers, table, resolvers, dns_filter, self._grants, self.recording, self.recent, stand_ins, stats
+            timers,
+            table,
+            resolvers,
+            dns_filter,
+            self._grants,
+            self.recording,
+            self.recent,
+            stand_ins,
+            stats,
+            resolver_file.extend_timeout,
         )
         parts = DnsParts(table, stats, self.views, dns_filter, self._upstream)
         self._steps: list[Step] = [
