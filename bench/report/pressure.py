@@ -66,8 +66,9 @@ The servers have their default backlogs. The benchmark's own clients never retry
 
 At ten times these loads (`BENCH_ARGS="--scale 10"`), most of the 50,000 clients fail on the bridge too, because Redis
 admits only 10,000. Under AppSwitch, they can also exceed the room for waiting clients in a worker, or the source ports
-of their host. The relay needs about half a minute for the 40,000 queries of the 20,000 lookups, and lets glibc wait that
-long. A few that start before it has noticed the burst may still time out. [Limits](../reference/limits.md) has the details.
+of their host. The relay needs about half a minute for the 40,000 queries of the 20,000 lookups, and lets glibc wait
+that long. A few that start before it has noticed the burst may still time out. [Limits](../reference/limits.md) has the
+details.
 
 {_overload(run) if run.settings.scale > 1 else ""}
 
