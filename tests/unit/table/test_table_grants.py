@@ -142,7 +142,7 @@ def test_a_program_with_a_list_gets_no_outside_answer_until_it_is_attached(table
     dns_filter = DnsFilter(table, Mock(), list, is_strict=False)
     decide = partial(answers.decide, domain="appswitch", virtual_range=DEFAULT_RANGE)
     directory = Mock(**{"addresses.return_value": None})
-    resolver_file = SimpleNamespace(search=(), search_domains=list)
+    resolver_file = SimpleNamespace(search=(), search_domains=list, extend_timeout=list)
     queries = DnsQueries(Mock(), directory, table, resolvers, Mock(), decide, dns_filter, resolver_file)
     for program in (1, 2):
         queries.resolve(bytes(dnslib.DNSRecord.question("b.test").pack()), program, None, None, False, seen.append)
