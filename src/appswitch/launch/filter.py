@@ -107,6 +107,7 @@ def build(
     exceptions: Mapping[str, int] | None = None,
     *,
     raw_icmp: bool = False,
+    own_header_error: int = errno.ENOPROTOOPT,
     debuggers: bool = False,
     sandbox: bool = False,
     io_uring: bool = False,
@@ -114,8 +115,9 @@ def build(
     """Return the filter for this machine's architecture, as an array of struct sock_filter.
 
     `trap` is the verdict for a trapped call, unless `exceptions` has another one under the call's name. `raw_icmp`
-    allows raw ICMP sockets, which some builds of ping need, but not that they write their own IP header. `debuggers`
-    adds `add_debugger_trap`, and `sandbox` the checks of `sandbox_filter`. `io_uring` allows restricted rings.
+    allows raw ICMP sockets, which some builds of ping need, but not that they write their own IP header. That
+    fails with `own_header_error`, by default as on a TCP or UDP socket. `debuggers` adds `add_debugger_trap`, and
+    `sandbox` the checks of `sandbox_filter`. `io_uring` allows restricted rings.
     """
     verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
     asm = FilterAssembler()
@@ -147,7 +149,7 @@ def build(
     add_socket(asm, raw_icmp=raw_icmp)
     asm.label("setsockopt")
     if raw_icmp:
-        _refuse_own_headers(asm)
+        _refuse_own_headers(asm, own_header_error)
     _add_sockopt(asm, "setsockopt", SET_SOCKET, verdicts["setsockopt"])
     asm.label("getsockopt")
     _add_sockopt(asm, "getsockopt", GET_SOCKET, verdicts["getsockopt"])
@@ -250,14 +252,14 @@ def add_socket(asm: FilterAssembler, others: int = ALLOW, *, raw_icmp: bool = Fa
     asm.ret(ALLOW)
 
 
-def _refuse_own_headers(asm: FilterAssembler) -> None:
+def _refuse_own_headers(asm: FilterAssembler, error: int) -> None:
     """Emit code that refuses IP_HDRINCL and IPV6_HDRINCL, with which a raw socket could forge TCP and UDP."""
     for level, option in _OWN_HEADERS:
         asm.load_arg(1)
         asm.jump_equal(level, no=(other := asm.new_label()))
         asm.load_arg(2)
         asm.jump_equal(option, no=other)
-        asm.fail(errno.EPERM)
+        asm.fail(error)
         asm.label(other)
 
 

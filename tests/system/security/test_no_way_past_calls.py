@@ -99,8 +99,10 @@ def test_io_uring_is_unavailable(tried: Both) -> None:
         assert tried.native.said["io_uring"] == {"setup": "done", "enter": "EBADF", "register": "EINVAL"}
 
 
-def test_no_sockets_but_tcp_udp_and_local_ones(tried: Both) -> None:
-    inside, native = tried.inside.said["families"], tried.native.said["families"]
+def test_no_sockets_but_tcp_udp_local_ones_and_roots_for_icmp(tried: Both, shared: Switch) -> None:
+    inside, native = dict(tried.inside.said["families"]), tried.native.said["families"]
+    if shared.mode.program_owner.uid == 0:
+        assert [inside.pop("2/3/1"), inside.pop("10/3/58")] == ["done", "done"]  # raw ICMP and ICMPv6
     assert set(inside.values()) <= {"EPERM", "EAFNOSUPPORT", "ESOCKTNOSUPPORT", "EPROTONOSUPPORT"}
     assert "done" in native.values()
 

@@ -54,6 +54,15 @@ def test_a_containers_raw_sockets_send_only_icmp() -> None:
     assert run(NUMBERS["setsockopt"], 3, 0, socket.IP_TTL, code=code) == NOTIFY
 
 
+def test_the_raw_sockets_of_roots_programs_send_only_icmp() -> None:
+    code = filter.build(raw_icmp=True)
+    for family, protocol in itertools.product((socket.AF_INET, socket.AF_INET6), range(263)):
+        answer = run(NUMBERS["socket"], family, socket.SOCK_RAW, protocol, code=code)
+        assert answer == (ALLOW if protocol in (1, 58) else ERRNO | errno.EPERM)
+    for level, option in ((0, 3), (41, 36), (255, 36)):  # IP_HDRINCL and IPV6_HDRINCL
+        assert run(NUMBERS["setsockopt"], 3, level, option, code=code) == ERRNO | errno.ENOPROTOOPT
+
+
 @pytest.mark.x86_64
 def test_x32_is_unavailable() -> None:
     for number in (*range(600), 0x3FFFFFFF, 0x7FFFFFFF, 0xBFFFFFFF):

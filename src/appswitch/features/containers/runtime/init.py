@@ -8,6 +8,7 @@ The helper opens none of the image's files, and ignores the image's `LD_` variab
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import functools
 import os
@@ -55,7 +56,7 @@ def _sealed_copy(program: Path) -> int:
 
 @functools.cache
 def seccomp_filter(*, io_uring: bool = False) -> bytes:
-    main = filter.build(raw_icmp=True, debuggers=True, io_uring=io_uring)
+    main = filter.build(raw_icmp=True, own_header_error=errno.EPERM, debuggers=True, io_uring=io_uring)
     return profile.deny_marked_calls() + landlock_filter.build() + main
 
 
