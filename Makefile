@@ -3,7 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 # Prerequisites are made in their order, so that packages are installed before anything is built.
 .NOTPARALLEL:
-.PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-all \
+.PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-tools test-all \
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
@@ -55,7 +55,7 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
            make cli-reference | python-reference | pictures | lock   Regenerate references, screenshots, pinned versions
            make clean               Remove everything that was generated
 Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx"); run them on a bare Debian (root)
-           make test-all            Run test, test-slow, test-no-core and test-extended (installs 2.5 GB)
+           make test-all            Run test, test-slow, test-no-core, test-extended and test-tools (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
@@ -147,7 +147,7 @@ $(INSTALLED)-quick-tests $(INSTALLED)-slow-tests: | core
 	@touch $@
 
 test: $(INSTALLED)-quick-tests
-test-slow test-no-core test-extended test-other-modes test-settings test-secure: $(INSTALLED)-slow-tests
+test-slow test-no-core test-extended test-tools test-other-modes test-settings test-secure: $(INSTALLED)-slow-tests
 
 # What the slow tests need, so that .ci/run can prepare it while other parts run.
 packages-for-tests: bpf $(INSTALLED)-slow-tests
@@ -172,11 +172,15 @@ test-bare: venv
 
 # The slow tests; installs Docker, Chromium and servers (2.5 GB), but starts no service.
 test-slow: bpf
-	@$(call pytest,--for-tests,-m 'slow and not extended')
+	@$(call pytest,--for-tests,-m 'slow and not extended and not tooling')
 
 # The costlier slow tests, which do not fit into CI's budget.
 test-extended: bpf
 	@$(call pytest,--for-tests,-m extended)
+
+# The tests of the benchmarks, the development tools and the test support.
+test-tools: bpf
+	@$(call pytest,--for-tests,-m tooling)
 
 # The modes of each test that the targets above leave out (as root).
 test-other-modes: bpf
@@ -198,7 +202,7 @@ test-no-core: core
 	  $(call pytest,--for-tests,--one-mode -m '$(NO_CORE_TESTS)' tests/system/trap tests/system/hostile tests/system/security)
 
 # The tests of all tiers.
-test-all: test test-slow test-no-core test-extended
+test-all: test test-slow test-no-core test-extended test-tools
 
 # The lines and branches that tests reach in all processes, with Python alone; writes build/coverage/html.
 coverage: bpf $(INSTALLED)-slow-tests

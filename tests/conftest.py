@@ -22,7 +22,13 @@ from support.native import Native
 from support.program import wait_until
 from support.switch import Switch, open_switches
 
-pytest_plugins = ["support.flaky", "support.outside_programs", "support.settings.plugin", "support.tiers"]
+pytest_plugins = [
+    "support.flaky",
+    "support.guards",
+    "support.outside_programs",
+    "support.settings.plugin",
+    "support.tiers",
+]
 
 _HOST_FILES = ("/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/hosts")
 _WHY_ONLINE = pytest.StashKey[str]()

@@ -14,8 +14,6 @@ from pathlib import Path
 import pytest
 
 LIMIT = 3
-#: Every test below a folder with one of these names has the marker `security`.
-_SECURITY_FOLDERS = {"security", "hostile", "sandbox", "secure", "policy", "grants"}
 _FAILURES = ("failed", "error")  # an error is a failure of a fixture
 
 
@@ -30,12 +28,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if config.option.flaky is not None and not hasattr(config, "workerinput"):
         config.pluginmanager.register(_Flaky(Path(config.option.flaky)))
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    file = Path(item.nodeid.partition("::")[0])
-    if _SECURITY_FOLDERS.intersection(file.parts):
-        item.add_marker("security")
 
 
 def worth_another_try(failures: Iterable[pytest.TestReport]) -> list[str]:

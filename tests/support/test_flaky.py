@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 TESTS = Path(__file__).parents[1]
 #: `once` is true the first time that a test asks.
@@ -48,7 +48,8 @@ def run(folder: Path, files: dict[str, tuple[str, ...]], *options: str) -> tuple
         path.write_text("\n".join([BEGINNING, *tests]))
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST")}
     environment |= {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}  # no plugins: it starts sooner
-    command = [sys.executable, "-m", "pytest", "-p", "support.flaky", "--flaky=build/flaky.txt", "--color=no", *options]
+    plugins = ["-p", "support.flaky", "-p", "support.guards"]
+    command = [sys.executable, "-m", "pytest", *plugins, "--flaky=build/flaky.txt", "--color=no", *options]
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True)
     listed = re.findall("^FLAKY (.*)$", done.stdout, re.MULTILINE)
     return done.returncode, listed, done.stdout.splitlines()[-1], (folder / "build/flaky.txt").read_text()

@@ -6,7 +6,7 @@ import pytest
 
 from support import needs
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 
 @pytest.fixture(autouse=True)

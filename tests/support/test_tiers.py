@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 TESTS = Path(__file__).parents[1]
 FILES = {
@@ -25,7 +25,7 @@ def run(tmp_path):
         file = tmp_path / "tests" / name
         file.parent.mkdir(parents=True)
         file.write_text(f"import pytest\n{text}")
-    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n extended\n starts_first")
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n extended\n tooling\n starts_first")
 
     def run(*options: str, without: str = "") -> str:
         env = {"PYTHONPATH": str(TESTS), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "APPSWITCH_WITHOUT": without}

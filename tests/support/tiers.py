@@ -1,6 +1,6 @@
 """Selects and orders tests by their markers, and accounts for every test that is skipped.
 
-A test is quick unless it is marked `slow` or `extended`. An extended test counts as slow too.
+A test is quick unless it is marked `slow`, `extended` or `tooling`. The last two count as slow too.
 conftest.py imports this plugin before pytest does, hence PYTEST_DONT_REWRITE.
 """
 
@@ -17,7 +17,8 @@ import pytest
 from . import needs
 
 QUICK = "not slow"
-_SLOW_MODULE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(slow|extended)\b", re.MULTILINE)
+OUTSIDE_CI = ("extended", "tooling")
+_SLOW_MODULE = re.compile(r"^pytestmark = \[?\s*pytest\.mark\.(slow|extended|tooling)\b", re.MULTILINE)
 
 # It tries the kernel, not a switch: a bug in the switch must fail tests instead of skipping them.
 _PROBE = """
@@ -73,7 +74,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> Generator[None, None, None]:
     for item in items:
-        if item.get_closest_marker("extended"):
+        if any(map(item.get_closest_marker, OUTSIDE_CI)):
             item.add_marker("slow")
     if os.uname().machine != "x86_64":
         config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("x86_64")])

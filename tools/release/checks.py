@@ -71,6 +71,7 @@ def all_checks() -> list[Check]:
         soak_checks.pop(_UPGRADE_UNDER_LOAD),
     ]
     periodic = [
+        Check("test-tools"),
         Check("test-other-modes"),
         *map(_settings_check, defaults["SETTINGS"].split()),
         *map(Check, ("pythons", "test-agents", "test-compose", "test-nomad")),

@@ -11,7 +11,7 @@ from external.compat.report import markdown
 from external.compat.results import Result, judged
 from external.compat.scene import REPEAT, End
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 RIGHT = hashlib.sha256(b"right").hexdigest()
 

@@ -45,7 +45,7 @@ def test_reaches_a_program_of_the_host(docker: Machine) -> None:
     assert docker.sh("docker exec client wget -qO- http://site/") == "host"
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_another_group_is_refused_and_the_switch_says_why(docker: Machine) -> None:
     assert "Permission denied" in docker.sh(f"{RUN} --rm --name other {GROUP}=2 {BOX} wget -qO- http://web/", 1)
     assert ("other", "web") in [(row["client"], row["service"]) for row in docker.ask("denials")]

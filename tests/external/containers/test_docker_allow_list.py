@@ -89,7 +89,6 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
         assert "cannot be enforced with CAP_NET_ADMIN" in machine.refusal(f"{command} true")
 
 
-@pytest.mark.extended
 def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -> None:
     upstream, added, forged, bridge = "192.0.2.54", "192.0.2.7", "192.0.2.8", "172.17.0.1"
     machine.sh(f"for each in {upstream} {added} {forged}; do ip address add $each/32 dev lo; done")
@@ -137,7 +136,6 @@ def test_an_empty_label_gives_a_warning(machine: Machine) -> None:
         assert "egress-allow is empty, so it restricts nothing" in machine.sh(f"{RUN} --rm {options} {BOX} true 2>&1")
 
 
-@pytest.mark.extended
 def test_direct_dns_and_a_link_to_an_outside_name(machine: Machine) -> None:
     echo = "192.0.2.153"
     resolver = "192.0.2.154"

@@ -50,7 +50,7 @@ def enter(docker: Machine, container: str, namespace: str) -> str:
     return "nsenter " + docker.sh(f"docker inspect -f '{option}' {container}")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @pytest.mark.parametrize(("tool", "namespace"), [("iptables-nft", "process"), ("iptables-legacy", "engine")])
 def test_rules_that_arrive_later_hold_both_ways_until_they_are_removed(
     docker: Machine, tool: str, namespace: str
@@ -164,7 +164,7 @@ def test_a_proxy_learns_the_original_destination_of_redirected_connections(docke
     assert docker.sh("echo | busybox nc 127.0.0.1 15002") == "EPERM"  # that socket is in the host's namespace
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_kill_switch_holds_at_once_with_and_without_keys(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name bridged {SERVE}")
     docker.wait_service("bridged", 2)

@@ -209,7 +209,7 @@ def test_groups_hold_at_the_engines_address(docker: Machine) -> None:
     assert "right.shop" in docker.sh("appswitch flows | grep denied")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_datagram_over_the_engines_network_is_judged_by_its_senders_identity(docker: Machine) -> None:
     engine = docker.sh("docker inspect -f {{.NetworkSettings.SandboxKey}} client")
     with denying(docker, "client", "api"):
@@ -217,7 +217,7 @@ def test_a_datagram_over_the_engines_network_is_judged_by_its_senders_identity(d
         docker.until("appswitch denials | grep client.shop | grep api.shop")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_cut_ends_a_conversation_at_an_engines_address(docker: Machine) -> None:
     docker.sh(f"docker exec client probe converse {DB2} 7 &>cut.out &")
     docker.until("grep answered cut.out")

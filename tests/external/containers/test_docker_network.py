@@ -114,7 +114,7 @@ def test_a_policy_holds_at_the_engines_address(docker: Machine) -> None:
     assert "10.5.5.5" not in docker.until("docker logs echo | grep -B9 10.5.5.6")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_isolated_networks_have_no_egress(docker: Machine, hosts: Hosts) -> None:
     outside = f"probe ask tcp {hosts[0].address} 7007"
     docker.sh(f"{RUN} -d --name none -l appswitch.name=none --network none -p 8080:80 {HTTPD}")
@@ -156,7 +156,7 @@ def test_dns_goes_to_the_engines_servers_from_the_engines_network(docker: Machin
         docker.sh("kill $(cat resolvers)")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_low_ports_take_the_capability_where_the_engine_says_so(docker: Machine) -> None:
     for user, wanted in (("0", "bound"), ("1000", "EACCES")):
         rest = f"--rm --sysctl net.ipv4.ip_unprivileged_port_start=1024 --user {user} {BOX} probe low_port"

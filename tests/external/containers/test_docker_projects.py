@@ -12,7 +12,7 @@ from external.containers.machine import Machine
 from external.containers.probing import PROBE, hosts
 from support.hosts import Hosts
 
-pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 __all__ = ["hosts"]
 
@@ -55,6 +55,7 @@ def staging(hosts: Hosts) -> Iterator[Machine]:
         yield near
 
 
+@pytest.mark.security
 def test_a_service_that_this_host_has_or_had_never_leads_to_another_host(staging: Machine) -> None:
     vip = staging.wait_service("db.shop", 2)[0]["vip"]
     create = RUN.replace(" run ", " create ")

@@ -59,7 +59,7 @@ def hold_connection(docker: Machine) -> None:
     docker.until("appswitch ps --connections | grep ':7 '")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_link_that_is_down_inside_cuts_the_container_off_until_it_is_up(docker: Machine) -> None:
     link = "nsenter -n -t $(docker inspect -f {{.State.Pid}} app) ip link set eth0"
     vip = docker.wait_service("web", 2)[0]["vip"]
@@ -85,7 +85,7 @@ def port_of(docker: Machine, container: str) -> str:
     return docker.sh(f"ip -o link | sed -n 's/^{index}: \\([^@]*\\).*/\\1/p'")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_the_settings_of_a_bridge_port_hold(docker: Machine) -> None:
     app, web = (f"bridge link set dev {port_of(docker, name)}" for name in ("app", "web"))
     docker.sh(f"{app} state 0")
@@ -97,7 +97,7 @@ def test_the_settings_of_a_bridge_port_hold(docker: Machine) -> None:
     wait_reaches(docker, "app", WEB)
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @pytest.mark.parametrize("device", ["port", "bridge"])
 def test_a_link_that_is_down_on_the_host_cuts_the_container_off_until_it_is_up(docker: Machine, device: str) -> None:
     name = "front0" if device == "bridge" else port_of(docker, "app")
@@ -124,7 +124,7 @@ def test_the_hosts_rules_hold_between_neighbours_until_they_are_removed(docker: 
     wait_reaches(docker, "app", "web")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_reconnected_container_works_and_can_still_be_cut_off(docker: Machine) -> None:
     """It gets the same MAC address on a device with another name."""
     docker.sh(f"docker network disconnect front app; docker network connect --ip {APP} front app")

@@ -117,7 +117,7 @@ def test_an_injected_fault_finds_a_container_by_its_name_at_its_engines_address(
     assert [row["hits"] for row in cleared] == [2, 1, 1]
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_no_name_or_address_leads_to_another_network(docker: Machine) -> None:
     vip = docker.wait_service("db.shop", 2)[0]["vip"]
     docker.sh(f"{RUN} -d --name outsider {BOX}")
@@ -132,7 +132,7 @@ def test_no_name_or_address_leads_to_another_network(docker: Machine) -> None:
         docker.sh("iptables -D DOCKER-USER -j REJECT")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_network_without_communication_between_containers_has_no_shortcut(docker: Machine) -> None:
     docker.sh("docker network create -o com.docker.network.bridge.enable_icc=false quiet")
     docker.sh(f"{RUN} -d --network quiet --name silent {SERVE}; {RUN} -d --network quiet --name mute {BOX}")
@@ -191,7 +191,7 @@ def test_policy_and_groups_hold_under_every_name(docker: Machine, policy: Callab
     assert "allowed" in docker.sh("appswitch policy test app db:7")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_container_that_comes_over_the_engines_network_has_its_identity(
     docker: Machine, policy: Callable[..., str]
 ) -> None:
@@ -211,7 +211,7 @@ def hold(docker: Machine, container: str, host: str) -> None:
     docker.until(f"docker exec {container} grep . /tmp/held")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_cut_judges_connections_to_engines_addresses(docker: Machine, policy: Callable[..., str]) -> None:
     hold(docker, "shop-proxy-1", "app")
     front = docker.sh("docker inspect -f {{.NetworkSettings.Networks.front.IPAddress}} shop-app-1")
@@ -224,7 +224,7 @@ def test_a_cut_judges_connections_to_engines_addresses(docker: Machine, policy: 
     docker.until("docker exec shop-proxy-1 test -e /tmp/ended")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_disconnect_ends_connections_and_connect_brings_the_network_back(docker: Machine) -> None:
     vip = docker.wait_service("app.shop", 3)[0]["vip"]
     docker.sh(f"{RUN} -d --network front --name guest {BOX}")
@@ -274,7 +274,7 @@ def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -
     assert [len(docker.until(f"grep . {file}").split()) for file in ("waited", "waited-by-address")] == [2, 2]
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_flat_and_scoped_projects_do_not_get_each_others_names(docker: Machine) -> None:
     docker.install("docker", "--wait 80 --names flat")
     try:

@@ -242,7 +242,7 @@ def test_an_allow_list_judges_a_service_by_its_name_with_and_without_the_agent(n
     assert ask("aliased.test", "good.test", forged, container=restarted) == ["EACCES", "[Errno", "EACCES"]
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_cut_judges_a_connection_by_its_endpoint(node: Node) -> None:
     services = {f"{SERVICE} {port}": ("echo", [f"{ADDRESS[name]} 7"]) for name, port in (("a", 81), ("b", 82))}
     node.report(selected="b", **services)  # one connection is direct, and one is on the pod network

@@ -72,7 +72,6 @@ def reached(host, commands, options, server=None, env=None):
     return result.stdout.split(), result.stderr
 
 
-@pytest.mark.extended
 @pytest.mark.timeout(900)
 def test_real_clients_learn_their_list_and_reach_nothing_else(internet, python, go_http):
     host, commands = internet[0], clients(python, go_http)
@@ -114,7 +113,6 @@ def test_real_clients_work_in_a_sandbox(internet, python, go_http):
     assert succeeded == list(commands), errors
 
 
-@pytest.mark.extended
 def test_real_clients_pass_squid_on_a_network_without_dns(internet, python, go_http, monkeypatch):
     host = internet[0]
     names = "www.site.test", "git.test", "db.test", "api.site.test"

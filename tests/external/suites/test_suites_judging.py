@@ -14,7 +14,7 @@ from suites.verdicts import Judged, judge
 
 from support.modes import MODES
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 PASSED, FAILED, SKIPPED = Outcome("passed"), Outcome("failed"), Outcome("skipped")
 LANE = Lane(MODES[0], UNIX)

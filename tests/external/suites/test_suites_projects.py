@@ -12,7 +12,7 @@ from suites.outcomes import Outcome, read
 from suites.projects import commands, report
 from suites.projects.causes import CAUSES, known
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 PASSED, FAILED = Outcome("passed"), Outcome("failed")
 

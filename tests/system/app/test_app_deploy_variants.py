@@ -15,7 +15,7 @@ from system.app.deploys import API, MIGRATE, MIGRATED_API, progress, rolled, sit
 from system.app.fixtures import own_host, roots_host
 from system.hosts.conftest import hosts
 
-pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 __all__ = ["hosts", "own_host", "roots_host", "site_on"]
 
@@ -41,6 +41,7 @@ def states(host, name):
     return [row["state"] for row in host.services(name)]
 
 
+@pytest.mark.extended
 def test_one_instance_restarts_under_roots_switch(site_on, roots_host):
     shop = site_on(roots_host, "one", API)
     shop.app("up", "-d")
@@ -53,6 +54,7 @@ def test_one_instance_restarts_under_roots_switch(site_on, roots_host):
     assert shop.outdated() == []
 
 
+@pytest.mark.extended
 def test_only_instances_are_not_drained_and_return_if_their_need_fails(site):
     shop = site("single", SINGLE_API + '[web]\nrun = "SERVE 81"\nready = 81\nneeds = ["api"]')
     shop.app("up", "-d")
@@ -64,6 +66,7 @@ def test_only_instances_are_not_drained_and_return_if_their_need_fails(site):
     assert shop.wait_state("web", "ready")["outdated"]
 
 
+@pytest.mark.extended
 def test_a_restart_of_named_parts_keeps_a_changed_part_that_they_need(site):
     shop = site("named", '[db]\nrun = "SERVE 81"\n' + MIGRATE + 'needs = ["db"]\n' + API + 'needs = ["migrate"]')
     shop.app("up", "-d")
@@ -76,6 +79,7 @@ def test_a_restart_of_named_parts_keeps_a_changed_part_that_they_need(site):
     assert progress(shop.app("up", "-d").stderr) == ["db stopped", "db started", "db ready"]
 
 
+@pytest.mark.extended
 def test_unhealthy_instances_are_replaced_together(site):
     shop = site("unhealthy", API + 'health = "cmd:test -e $MODE"\nhealth-interval = 0.2')
     shop.write("well")
@@ -87,6 +91,7 @@ def test_unhealthy_instances_are_replaced_together(site):
     assert [step.split()[1] for step in steps[:4]] == ["stopped", "stopped", "started", "started"]
 
 
+@pytest.mark.extended
 def test_a_timeout_halts_but_does_not_count_the_drain(site):
     shop = site("timeout", API)
     shop.app("up", "-d")
@@ -103,6 +108,7 @@ def test_a_timeout_halts_but_does_not_count_the_drain(site):
     assert progress(deploy.errors())[:4] == rolled("api.2")[:4]
 
 
+@pytest.mark.extended
 def test_an_idle_successor_of_a_server_is_not_ready(site):
     shop = site("idle", API.replace("ready = 80\n", ""))
     shop.app("up", "-d")
@@ -115,6 +121,7 @@ def test_an_idle_successor_of_a_server_is_not_ready(site):
     assert deploy.wait() == 0, deploy
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("restart", ["no", "always"])
 def test_a_late_crash_ends_the_next_drain(site, restart):
     shop = site(f"late-{restart}", API + f'restart = "{restart}"')
@@ -131,6 +138,7 @@ def test_a_late_crash_ends_the_next_drain(site, restart):
     assert (shop.pids()["api.2"], shop.answers()) == (before, ["2:a"])
 
 
+@pytest.mark.extended
 def test_ctrl_c_halts_after_the_current_instance(site):
     shop = site("interrupted", API)
     shop.app("up", "-d")
@@ -144,6 +152,7 @@ def test_ctrl_c_halts_after_the_current_instance(site):
     assert progress(shop.app("restart").stderr) == rolled("api.2", "api.1")
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("restart", reason="its set-up begins a deploy")
 def test_a_second_deploy_waits_for_the_first(site):
     shop = site("turns", API.replace("exec", "while test -e pause; do sleep 0.1; done; exec"))
@@ -159,6 +168,7 @@ def test_a_second_deploy_waits_for_the_first(site):
     assert shop.answers() == ["1:a2", "2:a2"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("victim", ["command", "supervisor", "upgrade", "down", "switch"])
 @pytest.mark.not_in("secure", reason="has one host")
 def test_no_instance_stays_drained(hosts, site_on, victim):
@@ -191,6 +201,7 @@ def test_no_instance_stays_drained(hosts, site_on, victim):
     shop.app("down")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("removal", ["restart", "down api", "down", "edit", "killed runner"])
 def test_an_instance_is_drained_if_another_host_has_one(hosts, site_on, removal):
     lab = hosts(2)
@@ -231,6 +242,7 @@ def test_a_sandboxed_copy_rolls_from_outside_and_inside(site, own_host):
     assert "a.example" not in own_host.cli("allow", "confined/api")
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("secure", reason="has one host")
 def test_a_released_runner_and_a_released_command_still_work(hosts, site_on, appswitch_command, public):
     versions = Versions(appswitch_command, public, "0.5.0")
@@ -265,6 +277,7 @@ def test_a_released_runner_and_a_released_command_still_work(hosts, site_on, app
     shop.app("down")
 
 
+@pytest.mark.extended
 def test_no_command_shortens_another_parts_stop(site):
     shop = site("patient", SINGLE_API + '[job]\nrun = "exec SERVE 81"\nready = 81\nenv = { LINGER = 600 }')
     shop.app("up", "-d")
@@ -277,6 +290,7 @@ def test_no_command_shortens_another_parts_stop(site):
     assert "stopped by SIGKILL" in down.errors()
 
 
+@pytest.mark.extended
 def test_a_stop_signal_is_left_to_a_parent_that_is_no_shell(site, python):
     shop = site("wrapped", f'[job]\nrun = "{python} wrapper.py; true"\nstop-signal = "INT"\nstop-timeout = "5m"')
     shop.write("wrapper.py", WRAPPER)
@@ -290,6 +304,7 @@ def test_a_stop_signal_is_left_to_a_parent_that_is_no_shell(site, python):
     assert shop.steps() == ["begin", "signalled", "end"]
 
 
+@pytest.mark.extended
 def test_a_step_is_not_ended_by_a_new_name(site):
     shop = site("renamed", MIGRATE)
     shop.write("pause")
@@ -301,6 +316,7 @@ def test_a_step_is_not_ended_by_a_new_name(site):
     assert first.wait() == 0, first
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("restart", reason="its set-up begins a deploy")
 def test_an_rq_worker_finishes_its_job(site):
     rq, redis = need("rq"), need("redis-server")

@@ -146,7 +146,7 @@ def test_a_port_that_the_copy_has_bound_stays_its_own(folder_on, own_host, machi
     assert mall.ask("5432") == ["machine"]
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
 def test_a_program_reaches_the_machine_but_not_the_switch(folder_on, own_host, machine, python, generator):
     machine(own_host, 5432)
@@ -166,7 +166,7 @@ def test_a_program_reaches_the_machine_but_not_the_switch(folder_on, own_host, m
     assert "connected to this machine's localhost:5432 before" in warned.stderr
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_host_ports_are_outside_destinations(folder_on, roots_host, machine, python):
     folder_on(roots_host, "empty")  # installs part.py
     machine(roots_host, 5432)
@@ -253,7 +253,7 @@ def test_a_listener_of_the_kernel_generator_is_not_the_machines(folder_on, roots
     assert {"leads to a program under AppSwitch" in text for text in rules} == {True}
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_no_port_of_a_cluster_member_is_reached(appswitch_command, python):
     need_hooks()
     with closing(Hosts(1, appswitch_command, mode=modes.MODES[0])) as lab:

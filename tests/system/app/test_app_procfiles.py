@@ -13,7 +13,7 @@ from system.app.folders import browse
 
 __all__ = ["folder_on", "roots_host"]
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 @pytest.fixture
@@ -21,6 +21,7 @@ def folder(folder_on, roots_host):
     return partial(folder_on, roots_host)
 
 
+@pytest.mark.security
 def test_every_server_is_opened_for_its_own_user_except_databases(folder, roots_host):
     procfile = """
         web: SERVE 3000
@@ -52,6 +53,7 @@ def test_every_server_is_opened_for_its_own_user_except_databases(folder, roots_
             browse(roots_host, "shop", port, owner)
 
 
+@pytest.mark.extended
 def test_a_running_copy_keeps_its_file_and_its_env_files(folder):
     shop = folder("kept", "web: echo production >seen", "Procfile")
     shop.write("Procfile.dev", "web: echo $A$DEBUG >seen; exec SERVE 3000")
@@ -83,6 +85,7 @@ def test_a_running_copy_keeps_its_file_and_its_env_files(folder):
     assert shop.app("ps", "--all", "-o", "json").stdout.strip() == "[]"
 
 
+@pytest.mark.extended
 def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):
     shop = folder("ascii", '[a]\nonce = "echo é$A >>seen"\ndir = "dätä/${APPSWITCH_APP}"')
     os.mkfifo(shop.path / ".env")
@@ -99,6 +102,7 @@ def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):
 TWO_PARTS = '[one]\nrun = "DEV"\nready = "listen"\ninstances = 2\n[two]\nrun = "DEV"\nready = "listen"\n'
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     ("file", "text", "ports"),
     [

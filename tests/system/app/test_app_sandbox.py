@@ -128,7 +128,6 @@ def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
     assert shop.ps()["web"]["pid"] == pid
 
 
-@pytest.mark.extended
 def test_only_up_prints_the_warnings_about_git(own_host, folder_on):
     shop = folder_on(own_host, "shop3", '[web]\nrun = "SERVE 8000"')
     shop.write(".git", "gitdir: /missing")
@@ -136,7 +135,6 @@ def test_only_up_prints_the_warnings_about_git(own_host, folder_on):
     assert "git will not work" not in shop.app("logs").stdout + inside(shop, "true")
 
 
-@pytest.mark.extended
 def test_a_copy_keeps_the_focus_when_it_is_confined(own_host, folder_on):
     first, second = (
         folder_on(own_host, name, '[web]\nrun = "SERVE 80"\nopen = "8123:80"') for name in ("first", "second")
@@ -148,7 +146,6 @@ def test_a_copy_keeps_the_focus_when_it_is_confined(own_host, folder_on):
     assert "first has the focus" in result.stderr
 
 
-@pytest.mark.extended
 def test_an_agent_repairs_the_only_part(roots_host, folder_on):
     shop = folder_on(roots_host, "shop", '[web]\nrun = "sh start.sh"\nready = 8000\ngenerator = "ptrace"')
     shop.write("start.sh", "echo $APPSWITCH_SANDBOX >> sandboxed; exec SERVE 8000")

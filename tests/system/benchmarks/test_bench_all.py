@@ -12,7 +12,7 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 from bench.all import TARGETS, run_all
 from bench.harness import machine, page
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 
 def test_a_failed_or_hanging_step_does_not_stop_the_others(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -14,7 +14,7 @@ from bench.harness.lab import FULL
 from bench.harness.record import Run
 from bench.report import approaches as report
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 
 def cells(run: Run, name: str) -> list[str]:

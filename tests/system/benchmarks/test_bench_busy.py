@@ -19,7 +19,7 @@ from bench.report.beside_pasta import ATTEMPTS, BRIDGE, CASE, PASTA, ROOT, USER
 
 from support.needs import need
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 
 def rows(text, title):
@@ -70,7 +70,6 @@ def test_a_failed_run_is_repeated_and_named_on_the_page(tmp_path):
         runner.sample(lab, "UDP upload", PASTA, client)
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_datagrams_and_lookups_reach_the_outside(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{os.environ['PATH']}:/usr/sbin:/sbin")

@@ -19,7 +19,7 @@ from bench.harness.procs import Unavailable
 from bench.harness.record import Run
 from bench.host import allow_list, footprint, forwarders, peers, stores, transactions, web
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 SHORT = Settings(rounds=2, transfer_s=0.01, transactions=1, starts=1, idle_s=0)
 #: What programs print, by a word of their command line.
@@ -112,7 +112,6 @@ def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
     return made
 
 
-@pytest.mark.extended
 def test_the_host_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(stores, "_database", lambda lab: lambda address, port: ["postgres"])
     monkeypatch.setattr(stores, "postgres_program", lambda name: name)
@@ -134,7 +133,6 @@ def test_a_missing_peer_is_not_measured(lab: Lab, monkeypatch: pytest.MonkeyPatc
     assert list(lab.results.gaps()) == [(peers.CASE, cell, "pasta", "pasta is not installed") for cell in peers.CELLS]
 
 
-@pytest.mark.extended
 def test_every_variant_of_a_store_calls_the_same_way(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     """redis-benchmark and pgbench look a name up for each connection, which an address would spare them."""
     by_name: dict[str, list[bool]] = {cell: [] for cell in stores.CELLS}
@@ -173,7 +171,6 @@ def test_the_count_of_requests_of_wrk() -> None:
         web.parse_count("  0 requests in 1.00s, 0B read\n")
 
 
-@pytest.mark.extended
 def test_the_udp_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     udp.measure(lab, ["all"])
     assert list(lab.results.gaps()) == []

@@ -10,7 +10,7 @@ sys.path.insert(0, str(Path(__file__).parents[3]))
 from bench.harness.procs import Unavailable
 from bench.harness.throughput import closed_late, repeat_if_late
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 
 def report(end, rate=8000):

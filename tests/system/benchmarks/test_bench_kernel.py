@@ -11,7 +11,7 @@ from bench.harness.lab import FULL
 from bench.harness.record import Run
 from bench.report import kernel as report
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 
 def test_the_page_divides_runs_of_the_same_round() -> None:

@@ -23,7 +23,7 @@ from bench.harness.record import Run
 from bench.multihost import cluster, detection, fleet
 from bench.report import scale, scale_plot
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
 CELL = "Redis, new connections"

@@ -13,7 +13,7 @@ from bench.report import pressure as report
 
 from support.needs import need
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 
 def test_the_page_marks_what_fails_more_often_than_on_the_bridge():
@@ -28,7 +28,6 @@ def test_the_page_marks_what_fails_more_often_than_on_the_bridge():
     assert report.ROWS["paused"].title not in text
 
 
-@pytest.mark.extended
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_only_the_clients_that_a_firewall_refuses_count_as_failures(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", f"{os.environ['PATH']}:/usr/sbin:/sbin")

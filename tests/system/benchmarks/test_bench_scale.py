@@ -15,7 +15,7 @@ from bench.harness.sections import section_of
 from bench.report import signing
 from bench.simulation import scale
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.tooling
 
 #: What makes a scene short.
 _LESS: dict[str, Any] = {"seconds": 1.0, "count": 1, "deaths": 1, "worlds": 1, "services": 10, "sharing": 10}

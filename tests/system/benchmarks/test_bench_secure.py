@@ -13,7 +13,7 @@ from bench.harness.record import Run
 from bench.report import secure
 from bench.simulation import signing
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 BEFORE, AFTER = "# Title\n\n## First\n\nText.\n", "\n## What limits the size of a cluster\n\nMore.\n"
 
@@ -40,7 +40,6 @@ def test_the_section_names_its_wireguard(wireguard: str) -> None:
     assert ("through a process" in text) == (wireguard != secure.KERNEL)
 
 
-@pytest.mark.extended
 def test_signatures_are_timed_in_a_small_cluster(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     report = signing.report
     monkeypatch.setattr(report, "HOSTS", 10)

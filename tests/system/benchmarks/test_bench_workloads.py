@@ -22,7 +22,7 @@ from bench.workloads.__main__ import PAGE, WORKLOADS
 
 from support.needs import need
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.tooling
 
 
 def rows(text, title):

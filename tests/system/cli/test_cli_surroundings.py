@@ -183,7 +183,7 @@ def test_without_home_and_session_directory(new_switch: NewSwitch) -> None:
         assert program.errors().startswith("appswitch: no switch is up in ")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @pytest.mark.skipif(MYSELF.uid != 0, reason="needs a second user")
 @ordinary_mode
 def test_unusable_run_directories_are_refused(new_switch: NewSwitch) -> None:

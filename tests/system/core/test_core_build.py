@@ -13,11 +13,12 @@ import pytest
 from support import modes
 from system.core import fuzz
 
-pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 ROOT = Path(__file__).parents[3]
 
 
+@pytest.mark.security
 def test_made_up_calls_and_damaged_headers_under_sanitizers():
     assert fuzz.under_sanitizers(0, 1) == 0
 
@@ -27,6 +28,7 @@ def test_datagrams_fare_alike_with_and_without_the_fast_paths_under_sanitizers()
     assert fuzz.under_sanitizers(0, 1, "fuzz_datagrams") == 0
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize(("without", "reason"), [("", None), ("core", "APPSWITCH_WITHOUT names core")])
 def test_status_and_version_show_which_core_runs(new_switch, actor_on, without, reason):
@@ -50,6 +52,7 @@ def test_status_and_version_show_which_core_runs(new_switch, actor_on, without, 
         assert re.match(f"core: {words}", screen.readline())
 
 
+@pytest.mark.extended
 def test_an_old_damaged_or_missing_core_is_reported(tmp_path):
     for name in ("src", "native"):
         shutil.copytree(ROOT / name, tmp_path / name)

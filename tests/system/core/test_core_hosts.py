@@ -85,7 +85,7 @@ def test_a_delayed_answer(pair, known):
     talk(server, client)
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_known_pattern_admits_no_more_than_python_would(hosts, actor_on):
     lab = hosts(2)
     here, caller = lab[0], Caller(lab[1])

@@ -157,7 +157,7 @@ def test_waiting_for_an_answer_and_failures(internet, client_with):
     wait_until(lambda: last_flow() == [("failed", "Connection timed out")], last_flow)
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_grant_lasts_while_the_core_uses_it_and_ends_when_it_is_evicted(internet, client_with):
     host, client = internet[0], client_with("shared.test:7", "*.site.test:8", "*.flood.test:9")
     internet.records["*.flood.test"] = [CDN]

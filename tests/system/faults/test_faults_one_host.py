@@ -293,7 +293,8 @@ def test_a_part_is_selected_over_localhost_and_other_copies_are_not(host, progra
     assert parts["copy/api"]("attempt('shop', 80)") == REFUSED
 
 
-@pytest.mark.extended
+@pytest.mark.security
+@pytest.mark.slow
 def test_a_fault_opens_nothing(host, web, program_on, python):
     listed = program_on(host, "listed", f"--egress-allow={GIT4}:7")
     add(host, GIT4, "delay", delay=0.01)

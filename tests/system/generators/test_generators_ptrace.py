@@ -15,7 +15,7 @@ from support.program import wait_until
 from support.upgrading import install, up
 from system.generators.under import UNDER_LISTENER, Actors, GeneratorSwitch, tracer_of
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 one_mode = pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str)
 under_listener = pytest.mark.parametrize("generator", [UNDER_LISTENER], ids=str)
@@ -32,6 +32,7 @@ def generators_in_doctor(switch: GeneratorSwitch) -> list[str]:
     return [row["text"] for row in rows if row["check"] == "generators" and "kernel" not in row["text"]]
 
 
+@pytest.mark.extended
 @one_mode
 @under_listener
 def test_under_a_listener_only_ptrace_works(switch: GeneratorSwitch) -> None:
@@ -44,6 +45,7 @@ def test_under_a_listener_only_ptrace_works(switch: GeneratorSwitch) -> None:
     ]
 
 
+@pytest.mark.extended
 @one_mode
 @under_listener
 def test_the_listeners_calls_are_found_by_trial(switch: GeneratorSwitch, own_actor: Actors) -> None:
@@ -61,6 +63,7 @@ def test_the_listeners_calls_are_found_by_trial(switch: GeneratorSwitch, own_act
     assert switch.services("web", 81)
 
 
+@pytest.mark.extended
 @one_mode
 def test_data_calls_never_stop_and_a_trace_shows_the_others(switch: GeneratorSwitch, own_actor: Actors) -> None:
     program = own_actor("self", options=["--trace"])
@@ -74,6 +77,7 @@ def test_data_calls_never_stop_and_a_trace_shows_the_others(switch: GeneratorSwi
         os.kill(tracer, signal.SIGCONT)
 
 
+@pytest.mark.extended
 def test_programs_survive_whatever_happens_to_the_switch(
     switch: GeneratorSwitch, own_actor: Actors, public: Path
 ) -> None:
@@ -106,6 +110,7 @@ def test_programs_survive_whatever_happens_to_the_switch(
     assert not [problem for problem in switch.ask("status")["problems"] if "tracer" in problem]
 
 
+@pytest.mark.security
 @one_mode
 def test_a_program_dies_with_its_tracer_and_that_is_reported(switch: GeneratorSwitch, own_actor: Actors) -> None:
     switch.check(["true"], name="fine", status=0)
@@ -120,6 +125,7 @@ def test_a_program_dies_with_its_tracer_and_that_is_reported(switch: GeneratorSw
     assert "has died, so the kernel killed the program" in switch.describe()
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("is_stalled", [False, True], ids=["slow", "stalled"])
 def test_a_late_answer_lets_no_signal_fail_a_call(switch: GeneratorSwitch, own_actor: Actors, is_stalled: bool) -> None:
@@ -143,6 +149,7 @@ def test_a_late_answer_lets_no_signal_fail_a_call(switch: GeneratorSwitch, own_a
     assert program("take(listener) and events(listener, timeout=0)") == 0
 
 
+@pytest.mark.security
 @one_mode
 def test_a_stuck_tracer_stalls_no_other_program(switch: GeneratorSwitch, own_actor: Actors) -> None:
     """The worker has to hand connections to a program whose tracer is stopped. None of them is lost."""

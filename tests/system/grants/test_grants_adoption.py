@@ -15,7 +15,7 @@ from system.grants.world import DENIED, EVIL, GIT4, OPEN, world
 pytestmark = pytest.mark.slow
 
 BY_DOMAIN = "default = 'deny'\n" + rule("allow", server="domain = 'git.test'")
-RELEASES = [None, pytest.param("0.6.0", marks=pytest.mark.extended)]
+RELEASES = [None, "0.6.0"]
 
 
 def await_adoption_check(host):

@@ -25,7 +25,7 @@ def ask(client, server, flags=0x100):
     return client(f"[is_echoed({server!r}, tcp, {flags}) for tcp in (False, True)]")
 
 
-@pytest.mark.parametrize("generator", ["seccomp", pytest.param("ptrace", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
 def test_only_outside_servers_are_reached(host, client_on, generator):
     plain = client_on(host, options=["--ip=10.53.0.1"])
     direct = client_on(host, name=generator, options=[DIRECT, f"--generator={generator}"])
@@ -60,7 +60,7 @@ def test_flows_name_the_option(host, client_on):
     }
 
 
-@pytest.mark.parametrize("generator", ["seccomp", pytest.param("kernel", marks=pytest.mark.extended)])
+@pytest.mark.parametrize("generator", ["seccomp", "kernel"])
 def test_the_policy_and_the_switchs_setting_apply(appswitch_command, client_on, generator):
     if generator == "kernel":
         need_hooks()

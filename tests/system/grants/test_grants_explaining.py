@@ -48,7 +48,6 @@ def test_a_suggested_list_has_an_address_that_was_used_before_its_lookup(interne
     assert f"{CDN}:7" not in entries
 
 
-@pytest.mark.extended
 @pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_suggested_policy_has_every_name_and_waits_for_old_members(appswitch_command, public, client_on):
     versions = Versions(appswitch_command, public, "0.2.0")

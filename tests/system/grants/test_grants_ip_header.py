@@ -62,7 +62,6 @@ def test_a_router_reports_that_the_hop_limit_has_run_out(internet, client_on):
         assert client("router_error(c)") == [*error, "probe"]
 
 
-@pytest.mark.extended
 def test_marks_and_direct_dns_pass_a_gateway(appswitch_command, client_on):
     with world(appswitch_command, 2) as internet:
         gateway, host = internet

@@ -184,7 +184,6 @@ def test_other_resolvers_apply_to_a_repeated_lookup(host, internet, client_on):
     wait_until(lambda: address_of(client, "vpn.test") == EVIL, host.describe)
 
 
-@pytest.mark.extended
 def test_no_reply_outlives_its_relay(host, internet, client_on):
     def crash():
         os.kill(before := host.role("relay"), signal.SIGKILL)

@@ -64,7 +64,6 @@ def test_invalid_arguments_get_the_kernels_errors(
     wait_until(lambda: left(worker) < 60, lambda: f"worker {worker} still has {left(worker)} descriptors")
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", [MODES[1]], ids=str)
 def test_listeners_opened_and_closed_in_a_hurry_do_not_pile_up(switch: Switch, python: str) -> None:
     program = switch.run([python, "-S", "-c", HURRY], ip="10.99.0.1", stdin=subprocess.PIPE)

@@ -301,7 +301,6 @@ def test_a_burst_whose_headers_follow_its_handshakes_is_served(giving: Giving) -
             assert fate(sock) == b"served"
 
 
-@pytest.mark.extended
 def test_a_handshake_whose_last_step_is_dropped_outlasts_the_kernels_default(giving: Giving) -> None:
     here, caller, row = giving(3600)
     here.namespace.sysctl("net/ipv4/tcp_synack_retries", 0)  # one second

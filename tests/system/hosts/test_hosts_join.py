@@ -106,7 +106,8 @@ def test_a_stranger_is_refused_and_counted(
     assert list(states(one)) == [one.address]
 
 
-@pytest.mark.extended
+@pytest.mark.security
+@pytest.mark.slow
 def test_gossip_between_members_is_encrypted(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     # Everything that reaches the first host, as on the wire.
@@ -145,7 +146,8 @@ def test_joined_hosts_compare_digests_instead_of_full_states(hosts: Callable[...
     assert counted("gossip_stream_failed") == counted("gossip_malformed") == 0
 
 
-@pytest.mark.extended
+@pytest.mark.security
+@pytest.mark.slow
 @pytest.mark.not_in("secure", reason="sends to the gossip port, which a secure cluster has only inside its tunnel")
 def test_noise_at_the_gossip_s_port_does_no_harm(hosts: Callable[..., Hosts]) -> None:
     one, two = lab = hosts(2)

@@ -69,7 +69,6 @@ def busy(*clients: Actor) -> Iterator[list[str]]:
             thread.join()
 
 
-@pytest.mark.extended
 def test_a_key_is_changed_under_load_and_over_restarts(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three = lab = hosts(3)
     # The usual timings: by the fast ones a router that has to wait for its turn is soon thought dead, and missed.
@@ -121,7 +120,6 @@ def test_a_key_is_changed_under_load_and_over_restarts(hosts: Callable[..., Host
     lab.await_members()
 
 
-@pytest.mark.extended
 def test_a_host_that_missed_a_key_change_is_named_and_catches_up(hosts: Callable[..., Hosts]) -> None:
     one, two, three = lab = hosts(3)
     lab.up()
@@ -216,7 +214,6 @@ def test_key_command_permissions_errors_and_output(hosts: Callable[..., Hosts]) 
     assert table[1].split() == [primary(one), "encrypt,", "decrypt", "0", "%", "1/1", "-"]
 
 
-@pytest.mark.extended
 def test_one_host_rotates_a_key_that_is_due_on_all(hosts: Callable[..., Hosts]) -> None:
     """If several did, each would add a key, and a large cluster would fill its ring."""
     lab = hosts(4)

@@ -15,7 +15,7 @@ from system.secure.using import LEAN, TUNNEL_PORT, need_wireguard
 from system.service.acting import source
 from system.service.loads import footprint
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 #: Names the constants that limit a cache.
 CACHE_LIMITS = Path(__file__).with_name("cache_limits.txt")
@@ -31,6 +31,7 @@ def program(actor_on):
     return start
 
 
+@pytest.mark.extended
 def test_no_result_depends_on_the_size_of_a_cache(hosts, program, tmp_path):
     lowered = dict.fromkeys(CACHE_LIMITS.read_text().split(), 2)
     environment = environment_with(tmp_path, lowered)
@@ -50,6 +51,7 @@ def test_no_result_depends_on_the_size_of_a_cache(hosts, program, tmp_path):
             assert set(intruder(f"visit({ask}, {services})")) == {denial}
 
 
+@pytest.mark.extended
 def test_open_connections_keep_their_source_ports_to_themselves(hosts, program, tmp_path):
     [host] = hosts(1)
     lowered = {"trap.addresses.source_ports.PORTS": range(40000, 40032)}
@@ -68,6 +70,7 @@ def test_open_connections_keep_their_source_ports_to_themselves(hosts, program, 
     assert client("len([call(shop, 81) for _ in range(40)])") == 40, "connects succeed when no port is free"
 
 
+@pytest.mark.extended
 def test_counters_that_wrap_around_spare_an_open_listener(hosts, program, tmp_path):
     [host] = hosts(1)
     lowered = {"trap.events._HANDLES": range((1 << 31) - 64, 1 << 31)}
@@ -79,6 +82,7 @@ def test_counters_that_wrap_around_spare_an_open_listener(hosts, program, tmp_pa
         assert client("hear('shop', 80)") == "first"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "option",
     ["IPPROTO_TCP, TCP_KEEPCNT, 3", "IPPROTO_IP, IP_TTL, 3"],
@@ -106,6 +110,7 @@ def test_forgotten_socket_options_are_counted(hosts, program, tmp_path, option):
     assert "udp_options_evicted" in host.cli("status")
 
 
+@pytest.mark.extended
 def test_a_worker_frees_the_programs_that_have_exited(hosts):
     [host] = hosts(1)
     host.up("--workers", "1")
@@ -117,6 +122,7 @@ def test_a_worker_frees_the_programs_that_have_exited(hosts):
     assert kibibytes[1] - kibibytes[0] < 512  # each program leaves about 10 KiB until it is collected
 
 
+@pytest.mark.extended
 def test_only_the_oldest_silent_connection_to_a_link_is_given_up(hosts, actor_on, tmp_path):
     [host] = hosts(1)
     lowered = {"features.apps.worker.program_urls.MAX_HELD": 4, "features.apps.worker.waiting_clients.MAX_READING": 4}
@@ -130,6 +136,7 @@ def test_only_the_oldest_silent_connection_to_a_link_is_given_up(hosts, actor_on
     assert [result.startswith("site ") for result in results] == [False] + [True] * 4
 
 
+@pytest.mark.security
 @pytest.mark.not_in("user", reason="a secure cluster needs root")
 def test_silent_tls_connections_do_not_keep_a_host_from_joining(hosts, tmp_path):
     need_wireguard()

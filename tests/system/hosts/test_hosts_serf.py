@@ -217,7 +217,8 @@ def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[.
     assert one.counters()["serf_wrong_key"] == 0
 
 
-@pytest.mark.extended
+@pytest.mark.security
+@pytest.mark.slow
 @plain
 @pytest.mark.not_in("restart", reason="has no --serf-join, so a new switch does not find Serf's agents")
 def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[..., Hosts], actor_on: Start) -> None:

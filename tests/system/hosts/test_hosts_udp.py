@@ -245,7 +245,7 @@ s.settimeout(None); threading.Thread(target=serve, daemon=True).start()
     assert server("len(seen)") == 1, "it is the same client to the server"
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @pytest.mark.not_in("secure", "owners", reason="forges headers with the key of an unencrypted cluster")
 def test_datagrams_from_outside_the_cluster_are_dropped_and_counted(pair: Hosts, udp_on: Start) -> None:
     here, there = pair

@@ -10,11 +10,12 @@ from support.modes import MODES, Person
 from support.program import wait_until
 from system.service.acting import Actor
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 Start = Callable[..., Actor]
 
 
+@pytest.mark.extended
 def test_hosts_that_have_ipv6_alone(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     lab = hosts(3, family=6)
     lab.up()
@@ -33,6 +34,7 @@ def test_hosts_that_have_ipv6_alone(hosts: Callable[..., Hosts], actor_on: Start
     assert client("hear('fd99::1', 80)") == "six"
 
 
+@pytest.mark.extended
 def test_ipv6_programs_over_ipv4(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     server, client = actor_on(two, ip="fd99::3"), actor_on(one, ip="fd99::4")
@@ -45,6 +47,7 @@ def test_ipv6_programs_over_ipv4(pair: Hosts, actor_on: Start) -> None:
     assert own[0] == "fd99::4"
 
 
+@pytest.mark.extended
 def test_hosts_with_several_interfaces(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2, networks=2)
     one.up("--node-interface", "eth1")

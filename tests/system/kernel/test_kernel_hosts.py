@@ -16,7 +16,7 @@ from support.released import Versions, use
 from system.gateway.edge import GATEWAY, OUTSIDE4, Edge
 from system.kernel.using import await_flow, await_transport, need_hooks, real_port, transport, with_checksum
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 _SYN, _RESET, _ACK = 2, 4, 16
 _MATCHES_OPTION = "tcp flags syn tcp option 253 exists"
@@ -41,6 +41,7 @@ def connect(host, client, server, name, path):
     assert plain(server("story(taken)")) == plain(client("story(sock)"))[::-1]
 
 
+@pytest.mark.security
 @pytest.mark.parametrize("path", ["kernel", "fallback"])
 def test_cut_tells_apart_the_programs_of_one_virtual_host(pair, kernel_on, udp_on, path):
     one, two = pair
@@ -63,6 +64,7 @@ def test_cut_tells_apart_the_programs_of_one_virtual_host(pair, kernel_on, udp_o
         apply(one, "default = 'group'\n")
 
 
+@pytest.mark.extended
 def test_programs_of_each_generator_reach_each_other(pair, kernel_on, udp_on):
     one, two = pair
     servers = {"k": kernel_on(two, "k", ip="10.9.0.1"), "s": udp_on(two, "s"), "k6": kernel_on(two, "k6", ip="fd09::1")}
@@ -81,6 +83,7 @@ def test_programs_of_each_generator_reach_each_other(pair, kernel_on, udp_on):
     assert client("ask('k', 80)") == "?"
 
 
+@pytest.mark.extended
 def test_the_option_crosses_hosts(pair, kernel_on):
     """Also under a new key."""
     one, two = pair
@@ -96,6 +99,7 @@ def test_the_option_crosses_hosts(pair, kernel_on):
         assert transport(one, client, "web") == "kernel"
 
 
+@pytest.mark.extended
 def test_a_path_that_strips_the_option_falls_back(pair, kernel_on):
     one, two = pair
     server, client = kernel_on(two, "web"), kernel_on(one)
@@ -112,6 +116,7 @@ def test_a_path_that_strips_the_option_falls_back(pair, kernel_on):
         two.namespace.pass_all()
 
 
+@pytest.mark.security
 def test_the_gate_checks_the_proof(pair, kernel_on):
     """SYNs are held back at the server's host, and then sent again: as they were, changed, twice, and late."""
     one, two = pair
@@ -152,6 +157,7 @@ def test_the_gate_checks_the_proof(pair, kernel_on):
             two.namespace.pass_all()
 
 
+@pytest.mark.extended
 def test_a_port_that_was_just_announced(pair, kernel_on):
     """As FTP does. The row is held back until the client has connected."""
     one, two = pair
@@ -173,6 +179,7 @@ def test_a_port_that_was_just_announced(pair, kernel_on):
     wait_until(reaches, lambda: "an answer of the other host in time")
 
 
+@pytest.mark.extended
 def test_a_full_port_range(hosts, kernel_on):
     [host] = hosts(1)
     host.up("--node-interface", "eth0", "--port-range", "40000-40005")
@@ -182,6 +189,7 @@ def test_a_full_port_range(hosts, kernel_on):
     assert "--port-range is full" in host.cli("logs")
 
 
+@pytest.mark.extended
 def test_a_silent_backend_fails_once(pair, kernel_on):
     one, two = pair
     server, client = kernel_on(two, "web", ip="10.9.0.1"), kernel_on(one)
@@ -195,6 +203,7 @@ def test_a_silent_backend_fails_once(pair, kernel_on):
         two.namespace.pass_all()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("verdict", ["reject with tcp reset", "reject with icmp port-unreachable"])
 def test_a_backend_that_refuses_fails_once(pair, kernel_on, verdict):
     one, two = pair
@@ -211,6 +220,7 @@ def test_a_backend_that_refuses_fails_once(pair, kernel_on, verdict):
         two.namespace.pass_all()
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("generator", ["kernel", "default"])
 def test_an_abandoned_connect_is_no_failure_of_the_backend(pair, kernel_on, udp_on, generator):
     one, two = pair
@@ -230,6 +240,7 @@ def test_an_abandoned_connect_is_no_failure_of_the_backend(pair, kernel_on, udp_
         assert sorted(client("[outcome('10.9.0.1', 80) for _ in range(4)]")) == [*"aabb"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
 def test_released_hosts(hosts, kernel_on, udp_on, appswitch_command, public, version):
     old, new = lab = hosts(2)
@@ -242,6 +253,7 @@ def test_released_hosts(hosts, kernel_on, udp_on, appswitch_command, public, ver
     connect(old, there, here, "new", None)
 
 
+@pytest.mark.extended
 def test_gateways(appswitch_command, kernel_on):
     with closing(Edge(appswitch_command)) as edge:
         edge.begin(g1=GATEWAY, a=("--egress", "gateway"))

@@ -260,7 +260,7 @@ def test_stop_waits_for_a_connection(host, kernel_on):
     assert (server.program.wait(), stop.wait()) == (-15, 0)
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_tag_applies_immediately_and_cut_ends_connections(host, kernel_on, udp_on):
     servers = {name: make(host, name) for name, make in (("k", kernel_on), ("s", udp_on))}
     clients = [kernel_on(host, "one"), udp_on(host, "two")]
@@ -289,7 +289,7 @@ def test_a_tag_applies_immediately_and_cut_ends_connections(host, kernel_on, udp
         apply(host, "default = 'group'\n")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_program_that_loses_its_name_is_cut_off_but_reaches_itself(host, kernel_on, udp_on):
     server, loser = udp_on(host, "s"), kernel_on(host, "loser")
     server("web = listen(80)")

@@ -209,7 +209,6 @@ def test_a_relay_that_does_not_react_is_noticed(tmp_path):
     assert changes.wait_until_handled(str(tmp_path), "cut", 0)
 
 
-@pytest.mark.extended
 def test_a_reset_on_its_way_to_a_kernel_generator_server_is_no_warning(hosts, actor_on):
     need_hooks()
     one, two = hosts(2)
@@ -231,7 +230,6 @@ def test_a_reset_on_its_way_to_a_kernel_generator_server_is_no_warning(hosts, ac
     assert db(OPEN) == [False]
 
 
-@pytest.mark.extended
 def test_a_connection_that_its_peer_has_closed_is_no_warning(hosts, actor_on):
     one, two = lab = hosts(2)
     lab.up()
@@ -245,7 +243,6 @@ def test_a_connection_that_its_peer_has_closed_is_no_warning(hosts, actor_on):
     assert cut(one, DENY + rule("allow", "tag = 'is=ok'"))["unjudged"] == []
 
 
-@pytest.mark.extended
 def test_a_kernel_generator_server_finds_a_client_that_has_lost_its_name(hosts, actor_on):
     need_hooks()
     one, two = hosts(2)
@@ -268,7 +265,6 @@ def test_a_kernel_generator_server_finds_a_client_that_has_lost_its_name(hosts, 
     assert db(OPEN) == [False]
 
 
-@pytest.mark.extended
 def test_a_kernel_generator_client_keeps_an_allowed_server_whose_switch_is_down(hosts, actor_on):
     need_hooks()
     one, two = lab = hosts(2)

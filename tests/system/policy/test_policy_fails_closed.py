@@ -164,7 +164,6 @@ def test_a_conflict_is_reported_until_the_next_apply(hosts):
     assert [gauge(host, "policy_conflicts") for host in lab] == [0, 0]
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("old_founder", [True, False])
 @pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_policies_pass_to_and_from_version_0_2(hosts, appswitch_command, public, old_founder):

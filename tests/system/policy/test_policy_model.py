@@ -22,7 +22,7 @@ from system.policy.slow_load import slow_policy_load
 from system.service.acting import Actor
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.slow,
     pytest.mark.starts_first,
     pytest.mark.not_in("owners", reason="counts the versions of the policy"),
 ]

@@ -9,7 +9,7 @@ from support.policies import ALLOWED, DENIED, SERVE, apply, outcome
 from support.program import wait_until
 from support.switch import TIMEOUT
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 def test_the_suggested_policy_allows_what_was_seen_and_no_more(hosts, udp_on):

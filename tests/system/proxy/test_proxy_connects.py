@@ -106,7 +106,8 @@ def test_failures_of_the_proxy_show_in_flows(internet, proxy, client_with):
         assert reason in flows(host, "lost")["four.test"]["rule"]
 
 
-@pytest.mark.extended
+@pytest.mark.security
+@pytest.mark.slow
 def test_no_proxy_goes_directly_and_widens_nothing(internet, proxy, client_with):
     entries = allow("four.test", "shared.test", "a.far", "proxy.test", "203.0.113.0/24")
     variables = {"https_proxy": URL, "npm_config_proxy": URL, "TRUST_PROXY": "1"}

@@ -263,7 +263,8 @@ WHOLE = [
 ]
 
 
-@pytest.mark.extended
+@pytest.mark.security
+@pytest.mark.slow
 @settings(max_examples=1000, deadline=None)
 @given(
     st.sampled_from(WHOLE),

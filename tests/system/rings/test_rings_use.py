@@ -150,7 +150,7 @@ def test_rings_survive_the_switchs_restarts(switch, actor_file, python):
     denied.close()
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_a_released_switch_refuses_the_option_until_it_is_upgraded(new_switch, appswitch_command, public):
     switch, versions = new_switch(), Versions(appswitch_command, public, "0.7.0")
     use(switch, versions.released)

@@ -60,7 +60,6 @@ def test_nested_bubblewrap_works(laptop, way):
     assert laptop.run(script, way=way).stdout == "2\n"
 
 
-@pytest.mark.extended
 def test_chromium_works_with_its_own_sandbox(laptop):
     laptop.file(laptop.project / "page.html", "<p id=a></p><script>a.textContent = 6 * 7</script>")
     done = laptop.run(f"{need('chromium')} --headless --disable-gpu --dump-dom page.html")

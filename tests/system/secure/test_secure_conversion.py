@@ -36,7 +36,6 @@ def request(host, action, **fields):
     switch_client.request(switch_client.RunDir(str(host.run_dir)), ControlRequest(op="trust", action=action, **fields))
 
 
-@pytest.mark.extended
 def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):
     using.need_wireguard()
     with closing(Edge(appswitch_command)) as edge, edge.server(OUTSIDE4, 80):
@@ -73,7 +72,6 @@ def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):
             actor.close()
 
 
-@pytest.mark.extended
 def test_upgrades_and_router_restarts_lose_no_connection(hosts, udp_on, kernel_on):
     one, two = lab = hosts(2)
     using.secure(lab)
@@ -97,7 +95,6 @@ def test_upgrades_and_router_restarts_lose_no_connection(hosts, udp_on, kernel_o
     assert [set(caller("outcomes")) for caller in callers.values()] == [{"True"}] * 2
 
 
-@pytest.mark.extended
 def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, public):
     using.need_wireguard()
     admin, old, away = lab = hosts(3)

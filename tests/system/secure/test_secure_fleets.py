@@ -16,7 +16,7 @@ from support.program import wait_until
 from system.secure import using
 from system.secure.using import join, refusal
 
-pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 ABSENCE = 8
 

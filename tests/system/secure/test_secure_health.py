@@ -18,7 +18,7 @@ from system.secure import using
 from system.secure.breakable import STATE_DISK, Member, ask_api
 from system.secure.using import refusal
 
-pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 
 def probe(host):

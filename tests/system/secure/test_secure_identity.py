@@ -16,7 +16,7 @@ from support.program import wait_until
 from system.secure import using
 from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, found, join, refusal, server
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 def files(host):

@@ -8,7 +8,7 @@ from system.secure import using
 from system.secure.tunnels import await_tunnel, measuring_every, transfers
 from system.secure.using import TUNNEL_PORT, client, server
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 def test_small_probes_find_a_black_hole_and_a_stalled_connection_lowers_the_mtu(hosts, udp_on, tmp_path):

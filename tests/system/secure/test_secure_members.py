@@ -86,7 +86,6 @@ def test_tokens(hosts):
     other.up("--join", token(), "--node-name", "web-1", *LEAN)  # the name is free again
 
 
-@pytest.mark.extended
 def test_a_host_learns_that_its_firewall_keeps_others_out(hosts):
     _, walled = lab = hosts(2)
     using.secure(lab)
@@ -123,7 +122,6 @@ def test_what_cannot_be_secure_does_not_start(hosts):
     assert "is missing" in refusal(plain, "up")
 
 
-@pytest.mark.extended
 def test_members_restart_without_an_admin(hosts, udp_on):
     admin, two, three = lab = hosts(3, family=6)
     token = using.secure(lab)

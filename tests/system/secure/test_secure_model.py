@@ -4,7 +4,7 @@ import pytest
 
 from system.secure import cluster_model
 
-pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
+pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 SEED = 1
 

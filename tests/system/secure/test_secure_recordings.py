@@ -66,7 +66,6 @@ def test_only_the_old_key_decrypts_gossip_from_before_a_conversion(hosts):
     assert not recording.gossip(saved_by(admin))
 
 
-@pytest.mark.extended
 def test_an_admins_keys_decrypt_serfs_traffic(hosts):
     """The manual names this exception."""
     admin, member = lab = hosts(2)

@@ -42,7 +42,6 @@ def test_every_kind_of_connection_is_reset(appswitch_command, udp_on, kernel_on,
             actor.close()
 
 
-@pytest.mark.extended
 def test_a_removed_gateway_loses_its_clients_but_stays_one_itself(appswitch_command, udp_on):
     using.need_wireguard()
     with closing(Edge(appswitch_command)) as edge, ExitStack() as stack:

@@ -167,7 +167,6 @@ def test_a_lookup_of_the_other_family_does_not_reach_a_search_domain(hosts, udp_
     assert is_forwarded("db.corp.test.", "AF_INET6")
 
 
-@pytest.mark.extended
 def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_command, public):
     admin, member = lab = hosts(2)
     first_secure, before = (Versions(appswitch_command, public, version) for version in ("0.3.0", "0.2.0"))

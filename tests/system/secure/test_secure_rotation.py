@@ -123,7 +123,6 @@ def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
     admin.token()
 
 
-@pytest.mark.extended
 def test_a_cluster_of_0_3_0_upgrades_host_by_host(hosts, appswitch_command, public):
     admin, two, three = lab = hosts(3)
     for host in lab:

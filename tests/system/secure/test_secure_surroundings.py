@@ -30,7 +30,6 @@ def reach_each_other(start, one, two):
     return actors
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("hidden", ["admin", "member"])
 def test_a_host_behind_nat(hosts, udp_on, hidden):
     admin, member, router = lab = hosts(3)
@@ -50,7 +49,6 @@ def test_a_host_behind_nat(hosts, udp_on, hidden):
         wait_until(lambda host=host: not host.ask("status")["problems"], host.describe, PATIENCE)
 
 
-@pytest.mark.extended
 def test_a_link_that_loses_packets(hosts, udp_on):
     admin, member = lab = hosts(2)
     found(admin)
@@ -61,7 +59,6 @@ def test_a_link_that_loses_packets(hosts, udp_on):
         assert not has_marker(packets())
 
 
-@pytest.mark.extended
 def test_a_join_outlasts_two_lost_handshakes(hosts):
     admin, member = lab = hosts(2)
     found(admin)
@@ -93,7 +90,6 @@ def clock(folder, years):
     return {"LD_PRELOAD": shim}
 
 
-@pytest.mark.extended
 def test_hosts_with_wrong_clocks(hosts, udp_on, tmp_path):
     future, past = clock(tmp_path, 30), clock(tmp_path, -50)
     admin, member = lab = hosts(2)

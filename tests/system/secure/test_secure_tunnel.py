@@ -24,7 +24,6 @@ from system.secure.using import LEAN, TUNNEL_PORT, await_reached, client, device
 pytestmark = pytest.mark.slow
 
 
-@pytest.mark.extended
 def test_enforce_refuses_a_firewall_that_rejects_the_ports_of_services(hosts):
     using.need_wireguard()
     admin, walled = lab = hosts(2, family=6)
@@ -39,7 +38,6 @@ def test_enforce_refuses_a_firewall_that_rejects_the_ports_of_services(hosts):
     assert "The cluster is secure" in admin.cli("trust", "enforce")
 
 
-@pytest.mark.extended
 def test_a_tunnel_comes_up_although_its_handshakes_cross(hosts):
     using.need_wireguard()
     admin, other = lab = hosts(2)
@@ -91,7 +89,6 @@ async def ask_without_certificate(admin, op):
         return (await link.receive())["error"]
 
 
-@pytest.mark.extended
 def test_a_cluster_with_its_own_range_runs_over_a_vpn(hosts, udp_on, kernel_on):
     using.need_wireguard()
     one, two = lab = hosts(2)
@@ -145,7 +142,6 @@ def test_a_cluster_with_its_own_range_runs_over_a_vpn(hosts, udp_on, kernel_on):
         await_tunnel(two, two, mtu=1200)
 
 
-@pytest.mark.extended
 def test_the_mtu_follows_the_path_without_icmp_or_fragments(hosts, udp_on):
     one, two, router = lab = hosts(3)
     for host, other in ((one, two), (two, one)):

@@ -132,7 +132,8 @@ def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: S
     assert counter(shared, "spliced") == spliced + 1  # later connects are not held
 
 
-@pytest.mark.extended
+@pytest.mark.security
+@pytest.mark.slow
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
 def test_the_caller_is_judged_as_itself(switch: Switch, own_actor: Start, port: int, tmp_path: Path) -> None:
     switch.up()

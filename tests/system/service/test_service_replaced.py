@@ -16,7 +16,7 @@ from system.kernel.using import KERNEL
 from system.secure import using
 from system.service.loads import cluster_of_one, roles, status
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 __all__ = ["actor_file", "actor_on", "hosts", "kernel_on", "udp_on"]
 
@@ -43,6 +43,7 @@ def await_upgrade(switch, role):
     assert "Traceback" not in switch.describe()
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("versions", ["0.2.0", "0.3.0", "0.4.0"], indirect=True)
 def test_first_api_request_is_answered(new_switch, versions, python):
@@ -60,6 +61,7 @@ def test_first_api_request_is_answered(new_switch, versions, python):
     switch.check(["curl", "-fsS", "http://web/"], status=0)
 
 
+@pytest.mark.extended
 @one_mode
 @pytest.mark.parametrize("versions", ["0.1.0", "0.3.0", "0.4.0"], indirect=True)
 def test_router_is_restarted(new_switch, versions):
@@ -71,6 +73,7 @@ def test_router_is_restarted(new_switch, versions):
     await_upgrade(switch, "router")
 
 
+@pytest.mark.extended
 def test_gateway_is_restarted(hosts, versions):
     [host] = hosts(1)
     use(host, versions.released)
@@ -80,6 +83,7 @@ def test_gateway_is_restarted(hosts, versions):
     await_upgrade(host, "gateway")
 
 
+@pytest.mark.extended
 def test_kernel_generator_is_refused_until_the_upgrade(hosts, versions, kernel_on):
     [host] = hosts(1)
     use(host, versions.released)
@@ -91,6 +95,7 @@ def test_kernel_generator_is_refused_until_the_upgrade(hosts, versions, kernel_o
     using.await_reached(using.client(kernel_on, host), "web")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("versions", ["0.3.0", "0.4.0"], indirect=True)
 def test_secure_member_answers_trust(hosts, versions):
     [host] = hosts(1)

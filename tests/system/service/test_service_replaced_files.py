@@ -79,7 +79,7 @@ def _equals(found: Callable[[], object], wanted: object) -> bool:
     return found() == wanted
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_resolvers_that_start_again_are_not_asked_past_the_switch(
     appswitch_command: Callable[[Person], Path], actor_file: Path, python: str
 ) -> None:

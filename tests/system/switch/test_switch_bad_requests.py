@@ -53,7 +53,7 @@ FRAMES = st.one_of(
 )
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @given(FRAMES, st.integers(1, 30))
 def test_any_bytes_in_any_pieces_make_a_message_or_none(frame: bytes, size: int) -> None:
     left, right = socket.socketpair()
@@ -85,7 +85,7 @@ main()
 """
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @one_mode
 def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Switch) -> None:
     def refusal(fds: list[int], /, **changes: Any) -> str:
@@ -243,7 +243,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
     assert b"(`stop` needs a program)" in replies["drain"]
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @one_mode
 def test_a_malformed_request_gets_an_error(switch: Switch) -> None:
     caller = Caller(switch)
@@ -279,7 +279,7 @@ def test_a_half_closed_client_gets_its_answer(switch: Switch) -> None:
             assert wire.receive(sock)
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @one_mode
 def test_slow_silent_or_closed_clients_block_no_others(switch: Switch) -> None:
     caller = Caller(switch)
@@ -326,7 +326,7 @@ def test_arguments_may_be_any_bytes_and_any_number(switch: Switch) -> None:
     program.stop()
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @one_mode
 def test_a_request_that_is_too_long_is_not_even_sent(switch: Switch) -> None:
     options = [word for _ in range(12) for word in ("--tag", "t=" + "v" * 100_000)]

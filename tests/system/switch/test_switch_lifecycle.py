@@ -127,7 +127,7 @@ def test_a_program_is_known_until_its_last_process_ends(switch: Switch, python: 
     wait_until(lambda: programs(switch) == [], lambda: "the end of the identity")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @only("user-root")
 def test_a_name_belongs_to_one_user_while_its_program_runs(switch: Switch) -> None:
     stranger = Person(ORDINARY.uid + 1, ORDINARY.gid + 1)
@@ -142,7 +142,7 @@ def test_a_name_belongs_to_one_user_while_its_program_runs(switch: Switch) -> No
     switch.check(["true"], name="mine", user=stranger, status=0, cwd="/")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @pytest.mark.skipif(MYSELF.uid != 0, reason="needs a second user")
 @only("user-own")
 def test_an_ordinary_users_switch_serves_nobody_else(switch: Switch) -> None:
@@ -358,7 +358,7 @@ def test_idle_it_never_wakes_up(switch: Switch) -> None:
     assert program.returncode is None
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @one_mode
 def test_a_slow_client_blocks_no_others(switch: Switch) -> None:
     with connect(switch) as slow, connect(switch) as silent:
@@ -383,7 +383,7 @@ NONSENSE = (
 )
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @one_mode
 def test_garbage_gets_an_error_or_a_closed_connection(switch: Switch) -> None:
     before = roles(switch)
@@ -399,7 +399,7 @@ def test_garbage_gets_an_error_or_a_closed_connection(switch: Switch) -> None:
     assert "Traceback" not in (switch.run_dir / "switch.log").read_text()
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @one_mode
 def test_invalid_program_descriptors_are_refused_and_closed(switch: Switch) -> None:
     supervisor = roles(switch)["supervisor"]

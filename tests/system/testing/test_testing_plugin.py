@@ -64,7 +64,7 @@ def project(tmp_path: Path) -> Iterator[Project]:
     wait_until(lambda: not pids_with_environment(f"PROJECT={tmp_path}"), lambda: "all processes of the run to end")
 
 
-@pytest.mark.extended
+@pytest.mark.security
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's tests have an address of their own for the outside")
 def test_each_worker_has_a_closed_network_and_reports_explain_failures(project: Project) -> None:
     shutil.copy(SOURCES / "inner_suite.py", project.path / "test_inner.py")
@@ -110,7 +110,7 @@ def test_an_application_needs_no_port_of_the_machine(project: Project) -> None:
         assert " 2 passed in " in project.run("--appswitch", status=0)
 
 
-@pytest.mark.extended
+@pytest.mark.security
 def test_applications_are_in_the_closed_network_too(project: Project) -> None:
     shutil.copy(SOURCES / "inner_app_suite.py", project.path / "test_inner.py")
     shutil.copy(SOURCES / "echo_server.py", project.path)
@@ -170,9 +170,7 @@ def test_without_the_option_the_fixture_works_from_outside(project: Project) -> 
         (["-o", "appswitch_allow='a"], {}, "has an unclosed quote"),
         ([], {"APPSWITCH_RANGE": "x"}, "the private switch cannot start"),
         ([], {"APPSWITCH_WITHOUT": "landlock"}, "Landlock"),
-        pytest.param(
-            ["-p", "xdist", "-n", "1"], {"APPSWITCH_RANGE": "x"}, "a worker could not start", marks=pytest.mark.extended
-        ),
+        (["-p", "xdist", "-n", "1"], {"APPSWITCH_RANGE": "x"}, "a worker could not start"),
     ],
 )
 @pytest.mark.security

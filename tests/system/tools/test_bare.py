@@ -10,7 +10,7 @@ from bare import settings, system
 from support import filtered
 from support.needs import need
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 PIP = """\
 :env:.index-url='https://mirror.example/simple'

@@ -15,7 +15,7 @@ from branch_coverage import recording, report
 from support import modes, upgrading
 from support.switch import Switch
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 TOOLS = Path(__file__).parents[3] / "tools"
 #: For each process, a module with a function that only this process calls.

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 CHECKOUT = Path(__file__).parents[3]
 NEEDED = ("Makefile", "bench/targets.mk", "pyproject.toml", "tools/venv.sh", "tools/debian-packages.sh")

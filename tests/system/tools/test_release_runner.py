@@ -16,7 +16,7 @@ from support import needs
 from support.modes import MYSELF
 from support.program import Program, wait_until
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(MYSELF.uid != 0, reason="the release checks need root")]
+pytestmark = [pytest.mark.tooling, pytest.mark.skipif(MYSELF.uid != 0, reason="the release checks need root")]
 
 SOURCES = Path(__file__).with_name("src")
 ENVIRONMENT = {

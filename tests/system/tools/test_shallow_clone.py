@@ -11,7 +11,7 @@ from release.checks import CHECKOUT
 
 from support import needs
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 OTHER_TEST = "def test_other(): pass\n"
 UPGRADE_TEST = "from support import needs\ndef test_upgrade(tmp_path): needs.released(tmp_path / 'old')\n"

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 from website import check
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.tooling
 
 _HEAD = f'<meta http-equiv="Content-Security-Policy" content="{check.POLICY}">'
 
