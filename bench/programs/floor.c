@@ -96,6 +96,9 @@ static int serve(int listener, pid_t parent)
         if (!ioctl(listener, SECCOMP_IOCTL_NOTIF_RECV, &call)) {
             hand_over(listener, &call);
             struct seccomp_notif_resp answer = {.id = call.id, .flags = SECCOMP_USER_NOTIF_FLAG_CONTINUE};
+            /* The filter refuses io_uring_enter(), so a program must not get a ring, as under a switch. */
+            if (call.data.nr == SYS_io_uring_setup)
+                answer = (struct seccomp_notif_resp){.id = call.id, .error = -ENOSYS};
             ioctl(listener, SECCOMP_IOCTL_NOTIF_SEND, &answer);
         } else if (errno != EINTR && errno != ENOENT) {
             return 1;
