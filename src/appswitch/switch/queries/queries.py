@@ -169,7 +169,7 @@ def services(view: View, table: Table) -> list[documents.Service]:
     names = FocusState.from_document(table.focus()).url_names()
     hostnames = {
         (each.host, each.program): each.hostname
-        for vip in {row.vip for row in rows}
+        for vip in {each.vip for each in table.instances.all() if each.hostname}
         for each in instances.under(table, vip)
     }
     return [

@@ -55,6 +55,11 @@ class RecordIndex(Generic[T]):
             items = [self._parse(*unpack(value)) for _, value in stored]
         return [item for item in items if item is not None]
 
+    def all(self) -> list[T]:
+        """Return the items of all hosts."""
+        items = (self._parse(host, value) for host, _, value in self._records.of_kind(self._kind))
+        return [item for item in items if item is not None]
+
     def reindex(self) -> None:
         """Index the records that version 0.4.0 or earlier has stored without knowing their kind."""
         with self._storage.transaction() as txn:
