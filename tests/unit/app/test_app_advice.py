@@ -89,3 +89,24 @@ def test_an_exclusive_port_is_contested_only_by_another_part_on_another_host(loa
     assert contested(api._replace(label="shop/db"), web) == []
     for change in ({"label": "shop/api"}, {"host": ""}, {"port": 81}, {"protocol": "udp"}, {"name": "web.shop"}):
         assert contested(api, web._replace(**change)) == [], change
+
+
+SERVICE = {"INVOCATION_ID": "1", "PATH": "/usr/bin"}
+LOGIN = {"TERM": "xterm", "PATH": "/opt/bin:/usr/bin", "LANG": "C.UTF-8"}
+
+
+@pytest.mark.parametrize(
+    ("first", "shell", "changed"),
+    [
+        (SERVICE, LOGIN, []),
+        (SERVICE, LOGIN | {"INVOCATION_ID": "2"}, []),
+        (SERVICE, LOGIN | {"DEBUG": "1"}, ["DEBUG"]),
+        (SERVICE, SERVICE | {"PATH": "/bin"}, ["PATH"]),
+        (LOGIN | {"INVOCATION_ID": "2"}, LOGIN | {"PATH": "/bin"}, ["PATH"]),
+        (LOGIN | {"SUDO_COMMAND": "up"}, LOGIN | {"SUDO_COMMAND": "up -d"}, []),
+    ],
+    ids=["login", "desktop", "used by the command", "same service", "two terminals", "sudo"],
+)
+def test_only_variables_that_a_user_has_changed_are_warned_of(load, first, shell, changed):
+    part = load({"Procfile": "web: PATH=bin:$PATH ./start ${DEBUG}"}).parts["web"]
+    assert warnings.changed_variables(first, warnings.comparable_shell(part, first, shell)) == changed

@@ -338,7 +338,7 @@ class Runner:
             instance: names
             for instance in self.all_instances()
             if instance.child and instance.part.key in keys and not instance.update
-            if (names := self._changed_variables(instance.child.env, self._launch_of(instance, shell).env))
+            if (names := self._changed_variables(instance, instance.child.env, shell))
         }
         if first := next(iter(changes), None):
             variables = format_names(name for names in changes.values() for name in names)
@@ -471,7 +471,8 @@ class Runner:
     def _step_hints(self, part: Part) -> tuple[str, ...]:
         return tuple(dependencies.remote_step_hints(part, self.plan.parts, self._instances, self._observation))
 
-    def _changed_variables(self, old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
+    def _changed_variables(self, instance: PartInstance, old: Mapping[str, str], shell: Mapping[str, str]) -> list[str]:
+        new = self._launch_of(instance, warnings.comparable_shell(instance.part, instance.shell, shell)).env
         if sandbox := self.plan.sandbox:
             return warnings.changed_variables(sandbox.passed(old), sandbox.passed(new))
         return warnings.changed_variables(old, new)

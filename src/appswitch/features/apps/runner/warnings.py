@@ -16,7 +16,8 @@ from appswitch.model.routing.localhost_urls import url_hosts_in
 #: Matches the variables that differ between the terminals and commands of one user.
 _SESSION_VARIABLE = re.compile(
     r"_.*|(OLD)?PWD|SHLVL|LINES|COLUMNS|STY|GPG_TTY|.*SESSION_(ID|KEY)|INVOCATION_ID|JOURNAL_STREAM|SYSTEMD_EXEC_PID"
-    r"|(TERM|COLORTERM|WINDOW|TMUX|ZELLIJ).*|(SSH|XDG|VSCODE|GNOME|KONSOLE|KITTY|WEZTERM|ALACRITTY|DIRENV|ATUIN)_.*"
+    r"|(TERM|COLORTERM|WINDOW|TMUX|ZELLIJ).*"
+    r"|(SSH|SUDO|XDG|VSCODE|GNOME|KONSOLE|KITTY|WEZTERM|ALACRITTY|DIRENV|ATUIN)_.*"
 )
 
 
@@ -24,6 +25,20 @@ def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[st
     """Return the names of the variables that differ, except those that only describe a terminal."""
     changed = (name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
     return sorted(name for name in changed if not _SESSION_VARIABLE.fullmatch(name))
+
+
+def comparable_shell(part: Part, first: Mapping[str, str], shell: Mapping[str, str]) -> Mapping[str, str]:
+    """Return the variables of `shell` that are to be compared with `first`, those of the command that started a part.
+
+    A systemd service has other variables than any login shell, starting with PATH, and has them again at each boot. So
+    against a service's, only the variables count that the shell adds and the part's command refers to. A terminal
+    inherits INVOCATION_ID from its own unit, but has TERM, which a service lacks.
+    """
+    invocation = first.get("INVOCATION_ID")
+    if not invocation or "TERM" in first or invocation == shell.get("INVOCATION_ID"):
+        return shell
+    used = set(re.findall(r"\$\{?(\w+)", " ".join(part.command)))
+    return {**{name: value for name, value in shell.items() if name in used}, **first}
 
 
 def unusable_url(part: Part) -> str | None:
