@@ -240,7 +240,6 @@ class Scene:
         client.stdin.close()
         assert client.wait() == 0, _why(client)
         if self.virtual:
-            self.facts[f"traps during {name}"] = str(counts[2] - counts[1])
             assert counts[2] == counts[1], f"{counts[2] - counts[1]} traps during {name}"
 
     def _start(
