@@ -8,6 +8,8 @@ member. After a day of failure or absence, a host is *missing*: it is no member 
 
 In an unencrypted cluster, up to three members repeat a `members remove` for the hosts that are away. If all of them
 restart at once, a host that missed the removal still names the removed host, until the command is repeated there.
+
+Commands for all hosts do not wait for a missing host. A host that has run `down` or `leave` does not become missing.
 """
 
 from __future__ import annotations

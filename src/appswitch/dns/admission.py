@@ -2,6 +2,10 @@
 
 Each one in progress holds descriptors and ports, for seconds if its zone is dead. Every owner, such as a program, has
 its own queue and a share of both limits, so that it waits only for its own work.
+
+At most `MAX_IN_FLIGHT` queries await a resolver's answer, or a quarter of the limit of open files, and half as many
+through a gateway. Up to `MAX_QUEUED` further ones wait. Beyond that, those of the flooding program get SERVFAIL
+(`dns_dropped`).
 """
 
 from __future__ import annotations

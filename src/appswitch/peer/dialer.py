@@ -8,6 +8,9 @@
 No sockets and no timers here. A subclass supplies the I/O, and calls `poll` on each event and at `deadline`.
 
 The last candidate gets TCP's usual timeout, and a client's SO_SNDTIMEO covers all attempts together.
+
+An instance that refuses or has no route is left immediately, and one that does not answer after 1.5 seconds. For the
+following 10 seconds, the silent host is tried last.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Reads the header at the start of a connection from another host, without consuming any of the data after it.
 
 The peer is not authenticated yet, so the time for a header and the number of waiting connections are limited.
+
+At most `MAX_WAITING` connections of a process wait for their header. Beyond that, the oldest is closed
+(`header_timeout`).
 """
 
 from __future__ import annotations

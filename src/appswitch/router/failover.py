@@ -5,6 +5,10 @@ address, where nothing answers, so the kernel would retransmit for a quarter of 
 
 An idle connection is kept, because the host may only be cut off. The exception is one with a singleton that an operator
 has forced onto another host, and so declared lost.
+
+The connections of that host's other parts stay. A server with `--generator kernel` cannot tell the parts apart, so it
+keeps the singleton's connections if other parts of the application ran on that host too. A host that is removed from an
+unencrypted cluster can rejoin, so its connections stay.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ It forks each supervisor, which thus inherits the state. If the keeper dies, the
 If the supervisor is in a crash loop, the keeper stops the switch.
 
 While the keeper is dead, a program that binds a port which was just closed waits until it is back.
+
+A restarted process has the same version as before, even if the installation was replaced.
 """
 
 from __future__ import annotations

@@ -4,6 +4,8 @@ A *row* is one listener, and a *claim* ties a name and a user to a virtual IP. W
 supervisor writes programs and claims, and the router writes what other hosts send. Each host is the only author of its
 rows. Readers take no lock. Nothing is synced to disk, because neither the run directory nor programs survive a reboot.
 A host's *relay* is its process that carries UDP. A *generation* is the ID of the last write that affected an address.
+
+The file can grow to `MAP_SIZE`. Beyond that, listen() fails, and the counter `faults` grows.
 """
 
 from __future__ import annotations

@@ -22,7 +22,7 @@ def member(hosts, udp_on):
 @pytest.mark.parametrize("way", ["killed", "stopped", "hung", "without_descriptors"])
 def test_status_names_each_broken_process(member, way):
     for role in ROLES:
-        if (role, way) == ("tracer", "hung"):  # a tracer cannot be pinged: docs/reference/switch.md has this limit
+        if (role, way) == ("tracer", "hung"):  # a tracer cannot be pinged: see switch/supervisor/health.py
             continue
         # The compiler exits on any error, and then its successor must serve the requests.
         may_exit = member.await_pid(role) if (role, way) == ("compiler", "without_descriptors") else 0

@@ -1,4 +1,8 @@
-"""`appswitch reservations`: lists or releases what stays reserved for ended programs, and for absent hosts."""
+"""`appswitch reservations`: lists or releases what stays reserved for ended programs, and for absent hosts.
+
+A release applies to all hosts that answer, or in a secure cluster to this host only, unless it is an admin. Under
+root's switch, other users can release only their own programs' names.
+"""
 
 from __future__ import annotations
 

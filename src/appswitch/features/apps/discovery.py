@@ -5,6 +5,8 @@ recorded state homes, and through its runner, whose standard error is a file in 
 
 This also works under cron or `su`. If an account has no home folder, the place of the logs depends on `HOME` and
 `XDG_STATE_HOME`. To read the logs of a stopped copy, these must be set as they were at its start.
+
+If a switch is chosen with `--run-dir`, `--switch` or `APPSWITCH_RUN_DIR`, commands see only the copies of that switch.
 """
 
 from __future__ import annotations

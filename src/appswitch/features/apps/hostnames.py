@@ -1,4 +1,7 @@
-"""Expands the variables in a part's `hostname`, which give each instance an address of its own. No I/O."""
+"""Expands the variables in a part's `hostname`, which give each instance an address of its own. No I/O.
+
+If the result would have more than 63 characters, a digest replaces the host's name.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Decides why a login of `forward --via` has ended, and when a refused one may be repeated. This module does no I/O."""
+"""Decides why a login of `forward --via` has ended, and when a refused one may be repeated. This module does no I/O.
+
+A paused forwarder resumes within seconds when the user's key, its certificate, the agent's keys or `known_hosts`
+change, or when a master starts. At most three logins are refused in 10 minutes. If nobody answers a password prompt for
+two minutes, or the agent refuses to sign, for example because nobody has confirmed it, the next client causes a new
+prompt. These logins count as refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Connects to one target of a forwarder without blocking, and tracks whether that works."""
+"""Connects to one target of a forwarder without blocking, and tracks whether that works.
+
+A forwarder with a name connects to each target once at its start. It is unhealthy from the first connection that fails,
+or gets no answer for 5 s. It then tries every second until the target accepts.
+"""
 
 from __future__ import annotations
 

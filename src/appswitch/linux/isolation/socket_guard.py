@@ -6,6 +6,8 @@ follows the socket instead of its holder, so a hook on the switch's own control 
 
 If a switch without the hook adopts containers from a switch that had it, it ends those containers, because nothing
 would confine them any more.
+
+Without the hook, a container stays under Landlock. That can also happen with `--pid`.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ The 404 page lists the URLs only for `localhost`, names below it and loopback ad
 
 At an opened port, a request for any host name other than AppSwitch's own gets the answer 404. That keeps out a web site
 whose name resolves to loopback in order to attack local servers.
+
+At an opened or forwarded port, the `Host` header must arrive within 10 s and within the first 32 KiB.
 """
 
 from __future__ import annotations

@@ -9,6 +9,10 @@ Renewing the lease costs two packets for each host every 1.5 seconds, however of
 
 There are no leases for UDP ports from 32768 to 60999, because the kernel can give such a port to a socket without a
 bind(). Without a lease, each attempt asks again.
+
+Before a switch refuses a connect or a datagram, it asks the name's other hosts whether the port has just opened there.
+Those hosts grant a lease if clients keep trying one port, as a StatsD client without a server does. A `listen()` on
+that port waits until the leases are withdrawn or have expired.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 The trap slows down a program that changes its registrations for each request. So only those commands get it that were
 measured to gain: they register a socket once, before they connect it.
+
+`auto` leaves the trap off in containers, under the ptrace and kernel generators, with `--restart-calls never`, and
+under a debugger.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Nothing here can allow a destination. It chooses between the proxy and the direct way, or denies.
 
 If several names on the list have the same real address, the proxy is asked for the one that the program has used last.
+
+A program with an allow list cannot connect to the address and port of its own `--egress-proxy`, even if both the list
+and `no_proxy` include them, because that would lead to every site.
 """
 
 from __future__ import annotations

@@ -1,6 +1,11 @@
 """Decides which processes a signal tracer examines before any of their calls has failed (`--restart-calls auto`).
 
 Signals are given as bit masks, in which bit 0 is signal 1.
+
+The signals of interest are SIGCHLD, SIGALRM, SIGVTALRM and SIGPROF. A process that handles one without SA_RESTART is
+traced, with its forks, until they execute another command. A process whose handlers have SA_RESTART is released at
+once, or at its next signal if all its threads wait in an event loop, so a call can fail if it removes that flag later.
+It stays traced if it has installed a seccomp filter of its own.
 """
 
 from __future__ import annotations

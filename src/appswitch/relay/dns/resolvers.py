@@ -1,6 +1,9 @@
 """Chooses the upstream for a DNS name that is not in the table: the host's resolvers, a gateway, or a container's.
 
 A container's queries are sent from the network of its engine (Docker, Podman), so that its firewall applies to DNS too.
+
+A query goes to up to three resolvers, with the retries and timeouts that the `options` in the host's resolv.conf set.
+If the host's programs use systemd-resolved, so does the switch.
 """
 
 from __future__ import annotations

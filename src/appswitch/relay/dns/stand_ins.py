@@ -1,4 +1,9 @@
-"""Answers with a stand-in address (`model.stand_ins`) if the host cannot resolve a name that a proxy may know."""
+"""Answers with a stand-in address (`model.stand_ins`) if the host cannot resolve a name that a proxy may know.
+
+A name that is in `no_proxy`, or has no dot, gets no stand-in address, so its lookup fails if the host's resolvers do
+not know it. The same holds for a name below one of the host's search domains, such as `git.corp.example` with `search
+corp.example`, unless the allow list has exactly that name.
+"""
 
 from __future__ import annotations
 

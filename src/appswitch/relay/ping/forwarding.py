@@ -3,6 +3,8 @@
 Each program has one socket for each IP version: in its engine's network for a container, and otherwise in the host's.
 As in a NAT, a request gets that socket's identifier and its next sequence number, because the identifiers of different
 programs collide. So a program receives only what answers its own requests.
+
+A container's request to the outside, or to a container on the same network, crosses the engine's network.
 """
 
 from __future__ import annotations

@@ -1,6 +1,8 @@
 """A small HTTP server for the API and for `appswitch ui`, built on h11's parser.
 
 Each connection gets a thread and carries one request. Request size, time and the number of connections are limited.
+
+The server takes `MAX_CONNECTIONS` connections, and `MAX_CONNECTIONS_PER_PEER` of one user. Further ones are refused.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The server side of the control socket: accepts clients, reads their requests and replies, without ever blocking."""
+"""The server side of the control socket: accepts clients, reads their requests and replies, without ever blocking.
+
+The socket takes `MAX_CLIENTS` connections, and `MAX_CLIENTS_PER_USER` of one user. Further ones are refused.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Adds and removes grants (`grants.py`), and keeps their number within limits by evicting the least recently used."""
+"""Adds and removes grants (`grants.py`), and keeps their number within limits by evicting the least recently used.
+
+Beyond `MAX_PER_ADDRESS` names of one program for one address, the least recently used are forgotten (`grants_evicted`).
+"""
 
 from __future__ import annotations
 

@@ -10,6 +10,10 @@ the kernel, and their headers are verified and judged by the policy when their t
 
 A connection's header must arrive within 10 seconds, or 130 if its address has sent a valid one before. Only a limited
 number of connections may wait for theirs.
+
+At most `MAX_HEADERLESS` connections wait for their header at a listener. Those from hosts that have already sent a
+valid header may number `MAX_LATE_HEADERS` in a worker, or a quarter of its limit of open files. At either limit, the
+oldest is closed.
 """
 
 from __future__ import annotations

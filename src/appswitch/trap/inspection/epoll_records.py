@@ -8,6 +8,8 @@ Whether the registration exists is left to the kernel. A move begins by deleting
 That covers an ADD that has failed, EPOLL_CTL_DEL, and an epoll that has another number by now.
 
 native/core/transports/epoll_records.c does the same.
+
+The epoll is also listed for a socket that has `EPOLLONESHOT`.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 Every client gets a placeholder, except those of `model.routing.client_kinds`. A placeholder can be replaced only during
 a trapped call, so the data of a client that never reads SO_ERROR would have to be copied. Until a client has read it,
 its connect() is therefore held for a moment, in which a server nearby answers.
+
+A connect() is held for at most 5 ms, which is enough on a LAN, and not at all if its host has been slower three times
+in a row. The clients without a placeholder are nginx, HAProxy and Go programs that have loaded no other network code.
+For them, poll() reports an error for a moment, which they survive.
 """
 
 from __future__ import annotations

@@ -16,6 +16,9 @@ bit 0 of the host's `net.ipv4.tcp_fastopen` is off, the header is too long, or t
 the last 10 minutes.
 
 After a failure, a read or a write gives ECONNRESET instead of the true error.
+
+The data is copied as well if another thread is already waiting to read. The counter `spliced` counts all such
+connections.
 """
 
 from __future__ import annotations

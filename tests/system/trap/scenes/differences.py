@@ -1,4 +1,4 @@
-"""Where a program that looks closely can tell: what docs/reference/differences.md says, as scenes."""
+"""Where a program that looks closely can tell: what the manual and the docstrings say, as scenes."""
 
 import ctypes
 import os
@@ -110,7 +110,7 @@ def accept_with_timeout_and_restart() -> object:
 
 
 KEPT: list[object] = []
-"""Buffers into which an answer may still be written after its call gave EINTR (docs/reference/generators.md)."""
+"""Buffers into which an answer may still be written after its call gave EINTR (trap/generators/seccomp.py)."""
 
 
 @scene

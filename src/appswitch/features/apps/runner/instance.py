@@ -1,4 +1,7 @@
-"""One instance of an application's part (an entry of app.toml) in the runner: its state, and its current process."""
+"""One instance of an application's part (an entry of app.toml) in the runner: its state, and its current process.
+
+A part's `TERM` defaults to `xterm`.
+"""
 
 from __future__ import annotations
 

@@ -7,6 +7,10 @@
     restart  {keys, numbers, all_at_once}; restarts these parts, or some of their instances, as they were planned
     halt     halts the restart that this connection has requested
 An answer is a `result` event.
+
+A confined program can run `app ps`, `logs` and `restart` for its own copy, even after all parts have failed. No other
+program with a sandbox or an allow list can control an application. A `restart` from inside picks up changed source
+code, but no edit of app.toml, a Procfile or an env file.
 """
 
 from __future__ import annotations

@@ -9,6 +9,8 @@ AppSwitch, or is refused if it has `CAP_NET_ADMIN` or `--privileged`, with which
 
 If a native container and a container under AppSwitch are in the same pod, they reach each other at localhost only by
 TCP.
+
+With flat names, only a container on the host's network runs natively.
 """
 
 from __future__ import annotations

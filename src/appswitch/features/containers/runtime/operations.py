@@ -14,6 +14,8 @@ flat names.
 
 While a labelled pod drains, it gets no new clients at its virtual IP, but still accepts them at its pod IP. Kubernetes
 itself stops those clients, by removing the pod from its Services.
+
+An unlabelled container is drained before its stop signal only with `--network none` or flat names.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Lists the files that a sandbox has written to its private folders, and that the user may miss."""
+"""Lists the files that a sandbox has written to its private folders, and that the user may miss.
+
+The folders between the home folder and a visible path, such as `~/src` for `~/src/shop`, are private too. Under a
+profile, a write there fails. Caches and shell histories are not listed.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,9 @@ From one side, a dead fleet looks like a broken network. So absence counts only 
 contact*, and starts from zero after each interruption. It is in contact if it reaches more than half of the members; or
 more than half of the permanent members, and not only itself. Absent members do not count for this if they are *written
 off*: they announced their shutdown, or a new host has since joined with their token, one for each.
+
+An admin that reaches some members, but too few to be in contact, removes a host after its absence plus 24 hours. One
+that is not in contact and reaches no other member removes nobody.
 """
 
 from __future__ import annotations
