@@ -4,8 +4,6 @@ Each hit is a write transaction, so `--first` is exact across processes, and no 
 imports this module only once `Table.has_faults` is true.
 
 Faults survive an upgrade or a crash of the switch, but not `appswitch down`.
-
-At most `MAX_IN_FORCE` faults are in force. A further one is refused.
 """
 
 from __future__ import annotations
