@@ -61,6 +61,17 @@ def test_install_shows_the_change_and_how_to_undo_it(tmp_path: Path) -> None:
     assert (file.read_text(), file.stat().st_mode & 0o777) == (FILES["docker"], 0o600)
 
 
+def test_options_reach_the_runtimes_settings_and_a_dry_run_removes_nothing(tmp_path: Path) -> None:
+    naming = "--names", "flat", "--bridge-names", "containers", "--service-scope", "cluster"
+    assert container(tmp_path, "install", "docker", "--wait", "7", *naming).returncode == 0
+    _, runc, *rest = (tmp_path / "runtime/settings").read_text().splitlines()
+    assert (Path(runc).name, rest) == ("true", ["7", "flat", "containers", "cluster"])
+    installed = (tmp_path / "daemon.json").read_text()
+    assert '"runtimes"' in container(tmp_path, "uninstall", "docker", "--dry-run").stdout
+    assert (tmp_path / "daemon.json").read_text() == installed
+    assert f"Remove {tmp_path}/runtime when" in container(tmp_path, "uninstall", "docker").stdout
+
+
 @pytest.mark.parametrize(("data", "cause"), [(b"{,}", "line 1"), (b"[]", "table"), ("{}".encode("utf-16"), "UTF-8")])
 def test_a_damaged_file_is_refused_with_the_cause(tmp_path: Path, data: bytes, cause: str) -> None:
     (tmp_path / "daemon.json").write_bytes(data)

@@ -7,7 +7,7 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.program import wait_until
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 
 def await_state(docker: Machine, name: str, state: str) -> None:
@@ -28,6 +28,7 @@ def test_labels_ask_for_a_check_and_a_weight(docker: Machine) -> None:
     assert "ended" in docker.sh("appswitch stop web")
 
 
+@pytest.mark.extended
 def test_the_stop_signal_waits_for_open_connections(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name shop --init --stop-signal SIGUSR1 -l appswitch.drain=60 {HTTPD}")
     docker.sh("docker kill -s WINCH shop")
@@ -42,6 +43,7 @@ def test_the_stop_signal_waits_for_open_connections(docker: Machine) -> None:
     docker.until("grep hello answer")
 
 
+@pytest.mark.extended
 def test_a_container_is_stopped_without_a_switch(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name left --init {BOX}; appswitch down --force; docker stop -t 100 left")
     assert docker.sh("docker wait left") == "143"

@@ -10,7 +10,7 @@ from support.program import wait_until
 from system.hosts.clusters import NODE, await_members, members
 from system.kernel.conftest import kernel_on, udp_on
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 
 __all__ = ["kernel_on", "udp_on"]
 POOL = (Path(__file__).with_name("src") / "pool.py").read_text()

@@ -8,7 +8,7 @@ from support.program import wait_until
 from support.released import Versions, use
 
 pytestmark = [
-    pytest.mark.extended,
+    pytest.mark.slow,
     pytest.mark.not_in("secure", reason="a tunnel works from behind NAT"),
     pytest.mark.not_in("ipv6", reason="the router translates IPv4"),
 ]
@@ -18,6 +18,7 @@ def is_unreachable(host):
     return any(problem.startswith(NOT_REACHABLE) for problem in host.ask("status")["problems"])
 
 
+@pytest.mark.extended
 def test_up_warns_and_status_has_the_problem_until_there_is_a_way_back(hosts):
     seed, laptop, router = hosts(3)
     nat.put_behind(router, laptop)
@@ -51,6 +52,7 @@ def test_an_advertised_address_is_a_problem_only_while_its_port_is_not_forwarded
     wait_until(lambda: is_unreachable(laptop), laptop.describe)
 
 
+@pytest.mark.extended
 def test_a_released_seed_causes_no_warning(hosts, appswitch_command, public):
     seed, laptop, router = hosts(3)
     use(seed, Versions(appswitch_command, public, "0.6.0").released)

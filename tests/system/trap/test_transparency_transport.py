@@ -145,7 +145,7 @@ def test_a_low_limit_for_send_buffers_changes_nothing(
     compare(switch, "streams.py", *writing_first, "a_full_pipe_says_so", options=options)
 
 
-@pytest.mark.extended
+@pytest.mark.slow
 def test_up_sets_the_default_transport(new_switch: Callable[..., Switch], python: str) -> None:
     switch = new_switch()
     switch.up("--transport", "unix")
