@@ -147,9 +147,9 @@ def test_flows_denials_and_open_connections_name_parts(pair, parts):
     api("held = [call('127.0.0.1', port) for port in (90, 91)]")
     db("s = take(l); l.close()")
     wait_until(lambda: not pair[0].services("shop", 90), lambda: "the listener to go")
-    lines = [line.split() for line in pair[0].cli("ps", "--connections").splitlines()]
+    header, *lines = [line.split() for line in pair[0].cli("ps", "--connections").splitlines()]
     links = {("shop/api", "shop/db"), ("shop/api", "shop/cache")}
-    assert {(line[1], line[-1]) for line in lines} >= {*links, ("shop/db", "shop/api")}
+    assert {(line[1], line[header.index("PEER_NAME")]) for line in lines} >= {*links, ("shop/db", "shop/api")}
     traffic = client.traffic()
     assert {(row["client"], row["service"]) for row in traffic["links"] if row["open"]} == links
     assert {row["name"] for row in traffic["services"] if row["instances"]} == set(PORTS)

@@ -113,7 +113,7 @@ TWO_PARTS = '[one]\nrun = "DEV"\nready = "listen"\ninstances = 2\n[two]\nrun = "
     ids=["procfile", "exclusive", "shared"],
 )
 def test_parts_that_want_the_same_port(folder, roots_host, python, file, text, ports):
-    shop = folder("rivals", text.replace("DEV", f"{python} dev.py"), file)
+    shop = folder("rivals", text.replace("DEV", f"{python} dev.py 5173"), file)
     shop.write("dev.py", (Path(__file__).with_name("src") / "first_free_port.py").read_text())
     shop.write(".foreman", "formation: one=2,two=1")
     errors = shop.app("up", "-d").stderr

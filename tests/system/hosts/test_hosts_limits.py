@@ -54,7 +54,8 @@ def test_no_result_depends_on_the_size_of_a_cache(hosts, program, tmp_path):
 @pytest.mark.extended
 def test_open_connections_keep_their_source_ports_to_themselves(hosts, program, tmp_path):
     [host] = hosts(1)
-    lowered = {"trap.addresses.source_ports.PORTS": range(40000, 40032)}
+    # A sweep skips programs with few new connections. That threshold must be far below the number of ports.
+    lowered = {"trap.addresses.source_ports.PORTS": range(40000, 40032), "trap.inspection.live_ends.MIN_NEW_ENDS": 1}
     host.up("--workers", "1", env=environment_with(tmp_path, lowered))
     program(host, "shop")("tell_ports(listen(80, '::')); idle = listen(81, '::', backlog=64)")
     client = program(host, "client")

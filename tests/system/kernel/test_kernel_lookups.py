@@ -118,6 +118,10 @@ def test_answers_stay_the_same_and_follow_each_change(host, resolvers):
     await_offload(host, resolvers, "six", found(SIX, "six"))
     await_offload(host, resolvers, "db", found(FIRST))
     stop_server(host, server)
+    [reserved] = answers(resolvers, "db")
+    assert reserved not in (found(FIRST), FAILED)  # only the name is reserved, since its address is outside the range
+    await_offload(host, resolvers, "db", reserved)
+    host.cli("reservations", "release", "db")
     assert answers(resolvers, "db") == {FAILED}
 
     start_server(host, SECOND)
@@ -172,6 +176,7 @@ def test_a_hosts_cache_serves_each_resolver_across_an_upgrade(host, resolvers_on
     host.cli("up", "--upgrade")
     wait_until(are_cached, host.describe)
     stop_server(host, server)
+    host.cli("reservations", "release", "db")
     wait_until(lambda: answers(resolvers, "db") == {FAILED}, host.describe)
 
 
