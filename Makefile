@@ -23,6 +23,8 @@ NO_CORE_TESTS ?= not other_mode and not same_without_core and not extended
 SETTINGS ?= secure owners user ipv6 delay restart
 SETTINGS_TESTS ?= tests/system/hosts tests/system/gateway tests/system/policy tests/system/health tests/system/grants \
   tests/system/faults tests/system/app
+# Which of those tests it runs, by their markers. In a setting, every test counts as slow.
+SETTINGS_TIERS ?= slow
 # The checks and options of `make check-release`: CHECKS=periodic, CHECKS="soak compat", CHECKS=--list, CHECKS=--help.
 CHECKS ?=
 SUITES_ARGS ?=
@@ -189,7 +191,7 @@ test-other-modes: bpf
 # The tests of the features again in other settings, which tests/support/settings/kinds.py describes (as root).
 test-settings: bpf
 	@status=0; for setting in $(SETTINGS); do \
-	  $(call pytest,--for-tests,--one-mode --setting $${setting//+/ --setting } $(SETTINGS_TESTS)) || status=1; \
+	  $(call pytest,--for-tests,--one-mode --setting $${setting//+/ --setting } -m '$(SETTINGS_TIERS)' $(SETTINGS_TESTS)) || status=1; \
 	done; exit $$status
 
 # One test of each feature in a secure cluster (as root).
@@ -287,7 +289,8 @@ packages: bpf
 # Try the packages on bare Debian 12 and 13, and under their systemd (as root).
 test-packages: packages
 	@tools/debian-packages.sh debootstrap >/dev/null
-	@$(VENV_PYTHON) -m pytest tests/external/installed/check_*.py -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
+	@$(VENV_PYTHON) -m pytest tests/external/installed/check_*.py -n 4 --dist loadfile -o timeout=3600 -o faulthandler_timeout=0 \
+	  $(PYTEST_ARGS)
 
 # Try the deb and the wheel on an emulated Debian 13 with systemd, AppArmor, Yama and lockdown (as root, on x86-64).
 test-distro: packages

@@ -21,7 +21,7 @@ _LIGHT_SOAK_TESTS = (
     "switch-restarts",
 )
 
-#: The gate runs the settings in these combinations. An ordinary user cannot have a secure cluster.
+#: The gate runs CI's tests in these combinations of settings. An ordinary user cannot have a secure cluster.
 _COMBINED_SETTINGS = ("secure+owners+ipv6", "user+delay+restart")
 _UPGRADE_UNDER_LOAD = "soak/hosts-upgrade"
 PERIODIC = "periodic"
@@ -64,7 +64,7 @@ def all_checks() -> list[Check]:
         Check("demo-cluster"),
         Check("test-extended"),
         Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
-        *map(_settings_check, _COMBINED_SETTINGS),
+        *(_settings_check(settings, SETTINGS_TIERS="not extended") for settings in _COMBINED_SETTINGS),
         Check("test-packages"),
         Check("compat"),
         Check("test-kubernetes"),
@@ -91,8 +91,8 @@ def all_checks() -> list[Check]:
     return sorted(checks, key=lambda check: check.is_parallel)
 
 
-def _settings_check(settings: str) -> Check:
-    return Check("test-settings", settings, {"SETTINGS": settings})
+def _settings_check(settings: str, **variables: str) -> Check:
+    return Check("test-settings", settings, {"SETTINGS": settings, **variables})
 
 
 def _kernel_check(machine: str, part: str) -> Check:

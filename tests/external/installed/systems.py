@@ -1,6 +1,7 @@
 """Debian systems in folders below build/, each run in namespaces of its own, without a way to any network."""
 
 import contextlib
+import fcntl
 import os
 import shutil
 import signal
@@ -103,11 +104,24 @@ def bootstrap(root: Path, release: str) -> None:
         subprocess.run([CHECKOUT / "tools/debian-root.sh", root, release], check=True)
 
 
+@contextlib.contextmanager
+def _locked(root: Path) -> Iterator[None]:
+    """Let only one test process at a time prepare a system."""
+    root.parent.mkdir(parents=True, exist_ok=True)
+    with root.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield
+
+
 def bare(release: str) -> Path:
-    """As debootstrap makes it. What the deb depends on is downloaded, not installed."""
-    root = CHECKOUT / "build/roots" / release
-    bootstrap(root, release)
-    _download(root, _needed())
+    """As debootstrap makes it. What the deb depends on is downloaded, not installed. It is kept for the next run."""
+    root, packages = CHECKOUT / "build/roots" / release, _needed()
+    note = root / "downloaded"
+    with _locked(root):
+        bootstrap(root, release)
+        if not note.exists() or note.read_text() != packages:
+            _download(root, packages)
+            note.write_text(packages)
     return root
 
 
@@ -115,13 +129,14 @@ def provisioned(release: str, name: str = "more", services: str = _MORE) -> Path
     """With systemd, services, and what the deb depends on. It is kept for the next run."""
     root, packages = CHECKOUT / f"build/roots/{release}-{name}", f"{services} {_needed()}"
     note = root / "made"
-    if not note.exists() or note.read_text() != packages:
-        if not root.exists():
-            subprocess.run(["cp", "-a", bare(release), root], check=True)
-        _download(root, packages)
-        with running(root, keep=True) as system:
-            system(f"{INSTALL} {packages}")
-        note.write_text(packages)
+    with _locked(root):
+        if not note.exists() or note.read_text() != packages:
+            if not root.exists():
+                subprocess.run(["cp", "-a", bare(release), root], check=True)
+            _download(root, packages)
+            with running(root, keep=True) as system:
+                system(f"{INSTALL} {packages}")
+            note.write_text(packages)
     return root
 
 
