@@ -28,7 +28,7 @@ from appswitch.features.containers.engines.settings import cri_runtimes
 from appswitch.features.kubernetes import host, obstacles
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router.identity import HostCredentials
-from appswitch.linux import storage
+from appswitch.linux import libc, storage
 from appswitch.switch import startup
 from appswitch.switch.cleanup import remove_run_dir
 
@@ -96,7 +96,8 @@ def execute_on_host(release_fd: int, arguments: list[str], settings: Mapping[str
         except OSError:
             shutil.rmtree(HOME if is_first else partial, ignore_errors=True)
             raise SwitchError(f"cannot copy AppSwitch to the node's {HOME}: free 300 MB there") from None
-        os.sync()
+        with libc.closing_fd(os.open(partial, os.O_RDONLY)) as copy:
+            libc.call("syncfs", copy)  # sync(2) would wait for the volumes of all pods too
         partial.rename(release)
         os.chdir("/")
     command = str(release / "bin/appswitch")
