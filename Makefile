@@ -148,6 +148,9 @@ $(INSTALLED)-quick-tests $(INSTALLED)-slow-tests: | core
 	@$(VENV_PYTHON) -m pytest --collect-only -q $(if $(findstring slow,$@),-m slow) >/dev/null || true
 	@touch $@
 
+# The slow tests run the Kubernetes node agent, which needs its extra.
+$(INSTALLED)-slow-tests: $(INSTALLED)-kubernetes
+
 test: $(INSTALLED)-quick-tests
 test-slow test-no-core test-extended test-tools test-other-modes test-settings test-secure: $(INSTALLED)-slow-tests
 
@@ -236,7 +239,7 @@ test-new-podman: dev
 	@$(call with_new_engine,podman,PODMAN_DIR,test_podman*.py)
 
 $(INSTALLED)-kubernetes: $(INSTALLED) | core
-	@$(VENV_PYTHON) -m pip install --quiet --disable-pip-version-check --constraint requirements-dev.txt --editable '.[kubernetes]'
+	@tools/venv.sh $(VENV) kubernetes
 	@touch $@
 
 # Build the DaemonSet's image and manifest into dist/ (IMAGE=NAME:TAG).

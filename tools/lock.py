@@ -14,7 +14,7 @@ HEAD = """\
 def main() -> None:
     # Only resolve the versions: install nothing, and ignore what is already installed.
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--dry-run"]
-    command += ["--ignore-installed", "--report", "-", "--editable", ".[dev,docs]"]
+    command += ["--ignore-installed", "--report", "-", "--editable", ".[dev,docs,kubernetes]"]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True)
     if done.returncode:
         sys.exit(f"pip could not choose the versions: see above. {LOCK} is as it was.")
