@@ -69,14 +69,14 @@ def written_files(node: Machine) -> str:
 def test_install_sets_up_the_node_and_uninstall_undoes_it(node: Machine) -> None:
     before = written_files(node)
     node.sh(f"{in_container(f'install --containerd {SOCKET} --status-file status')} &>install.log & echo $! >pid")
-    node.until("test -e status")
+    node.until("test -e status || ! kill -0 $(<pid)")
     node.sh(f"{PROBE} ready status; appswitch status; test -x {FOLDER}/{RUNTIME}")
     assert node.sh(f"readlink -e {CURRENT}") == str(RELEASE)
     node.until(f"grep BinaryName:{FOLDER}/{RUNTIME} containerd.log")  # it was restarted, and has logged its runtimes
 
     uninstall = in_container(f"uninstall --containerd {SOCKET}")
     assert "the DaemonSet appswitch still runs here" in node.refusal(uninstall)
-    node.sh("kill $(<pid); tail --pid $(<pid) -f /dev/null; appswitch status")
+    node.sh("kill $(<pid); tail --pid $(<pid) -s 0.1 -f /dev/null; appswitch status")
     assert "This node has no AppSwitch." in node.sh(uninstall)
     assert (written_files(node), node.sh(f"cat {CONFIG}")) == (before, SETTINGS.strip())
     assert not node.run_dir.exists()

@@ -3,6 +3,7 @@
 import sys
 import threading
 from contextlib import ExitStack, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -16,8 +17,6 @@ from system.options import api_server
 from system.secure import using
 
 pytestmark = pytest.mark.slow
-
-SYNCED = "synced: the switch handles ClusterIPs"
 
 
 class Kubernetes:
@@ -62,23 +61,20 @@ def test_the_agent_reports_its_nodes_pods_and_its_own_state(hosts, kubernetes):
     assert (name, dict(pod.tags)["k8s.label.app"], pod.detour) == ("shop/web", "web", detours.OTHER_POLICY)
     assert agent.terminate() == 0
 
-    kubernetes.agent(host, "--node", "node-2", "--ignore-other-policies").wait_output(SYNCED)
-    [(name, pod)] = reported_pods(host).items()
-    assert (name, pod.detour) == ("shop/db", "")
-
 
 @pytest.mark.security
-def test_agents_form_a_secure_cluster_through_the_secret(hosts, kubernetes, actor_on):
+def test_agents_form_a_secure_cluster_and_ignore_other_policies(hosts, kubernetes, actor_on):
     using.need_wireguard()
     first, second = lab = hosts(2, networks=2)
     kubernetes.available.set()
-    for host in lab:
+    for host, pod in ((first, "shop/web"), (second, "shop/db")):
         host.up(*using.LEAN)
         node = "--node", f"node-{host.number}", "--node-address", host.addresses[1]
         cluster = "--cluster-secret", api_server.SECRET, "--secure", "--tunnel-range", "10.200.0.0/16"
-        agent = kubernetes.agent(host, *node, *cluster, "--port-range", "40000-40009")
+        agent = kubernetes.agent(host, *node, *cluster, "--port-range", "40000-40009", "--ignore-other-policies")
         agent.wait_output(f"this node is node-{host.number} in the cluster")
         wait_until(lambda: kubernetes.secret, agent.__str__)
+        assert wait_until(partial(reported_pods, host), agent.__str__)[pod].detour == ""
     assert kubernetes.secret.keys() == {"token", "authority"}
     lab.await_members()
     members = {row["name"]: network_address(row) for row in first.members()}
