@@ -170,6 +170,7 @@ def test_an_application_and_links_come_first(host, start, folder_on):
     assert reaches(host, actor, 4006)
 
 
+@pytest.mark.security
 def test_no_program_gets_in_through_the_machines_port(host, start, actor_file):
     start(FORWARD, name="private")("server = listen(4007, '127.0.0.1')")
     options = "--sandbox", "--read", str(actor_file), FORWARD, "--host-port", "all", "--egress", "allow"
