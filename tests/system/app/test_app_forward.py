@@ -175,6 +175,7 @@ def test_no_program_gets_in_through_the_machines_port(host, start, actor_file):
     start(FORWARD, name="private")("server = listen(4007, '127.0.0.1')")
     options = "--sandbox", "--read", str(actor_file), FORWARD, "--host-port", "all", "--egress", "allow"
     sandboxed = start(*options, env={"HOME": "/home/elsewhere"})
+    sandboxed("1")  # it has started
     addresses = ("127.0.0.1", "::1", "0.0.0.0", "::ffff:127.0.0.1")
     assert {sandboxed(f"outcome_of(lambda: bool(call({each!r}, 4007)))") for each in addresses} == {"ECONNREFUSED"}
     sandboxed("server = listen(4008, '127.0.0.1')")

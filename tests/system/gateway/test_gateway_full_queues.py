@@ -129,6 +129,7 @@ def test_a_new_policy_applies_to_waiting_clients(edge, waiting):
     assert client("greetings(socks)") == {"hello": 2, "ECONNRESET": CROWD - 2}
 
 
+@pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_clients_of_another_host_take_source_ports_of_both_parities(edge, waiting):
     """The kernel would otherwise search half of the range in vain for each connect, once that half is taken."""
     if tuple(map(int, re.findall(r"\d+", platform.release())[:2])) < (6, 8):
