@@ -3,6 +3,7 @@
 import json
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import groupby
 
 import pytest
 
@@ -22,9 +23,12 @@ def shop(lab: Lab) -> Iterator[Namespace]:
         space.pod("web-far", container("serve web"), nodeName="n2")
         space.pod("echo", container("nc -ll -p 80 -e cat & wait"))
         space.pod("client", container(f"({KEPT}) & {LOAD}"))
-        space.service("web")
+        cluster_ip = space.service("web")
         space.service("echo")
         space.ready()
+        # Direct connections work without kube-proxy's rules and with one server, but the fallback needs all of them.
+        for address in (space.address("web-near"), space.address("web-far"), cluster_ip):
+            lab.nodes[0].until(f"curl -fsS --noproxy '*' --max-time 5 http://{address}/")
         space.until("exec client -- sh -c 'echo up | nc echo 80 | grep up'")
         yield space
 
@@ -53,7 +57,7 @@ def unnoticed(space: Namespace) -> Iterator[None]:
         load.await_more()
         await_path(space, direct=True)
         echo()
-    assert set(load.answers) == {"web"}
+    assert [(answer, len(list(run))) for answer, run in groupby(load.answers)] == [("web", len(load.answers))]
 
 
 def supervisor(node: Node) -> int:
