@@ -9,11 +9,11 @@
 
 bool connect_unix_socket(const struct call *call, const union address *address, size_t size)
 {
-    if (IS(call->program, signal_tracer))
-        return false; /* Python records that the call has reached the kernel */
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     if (int_option(sock, SOL_SOCKET, SO_DOMAIN) != AF_UNIX || !is_own_socket(call->program, sock))
         return false;
+    if (IS(call->program, signal_tracer) && !(checked(fcntl(sock, F_GETFL)) & O_NONBLOCK))
+        return false; /* the call may wait, so Python records that it has reached the kernel */
     size_t start = offsetof(struct sockaddr_un, sun_path);
     const char *path = (const char *)address + start;
     Object options = GET(call->program, options);

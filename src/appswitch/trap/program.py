@@ -134,7 +134,7 @@ class SignalTracerHandle(Protocol):
         """Let a ptrace() call continue when the tracer has detached from its target."""
 
     def on_native_connect(self, call: Call, cookie: int) -> None:
-        """Record that the kernel was told to execute connect() on a Unix socket."""
+        """Record that the kernel was told to execute connect() on a blocking Unix socket."""
 
     def on_full_queue(self, cookie: int) -> None:
         """Record that a blocking connect() on a TCP socket has begun to wait for space in an accept queue."""

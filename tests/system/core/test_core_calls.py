@@ -311,6 +311,19 @@ gone.close()
     assert client("os.waitpid(child, 0)[1]") == 0
 
 
+def test_a_traced_program_needs_python_only_for_unix_connects_that_can_wait(switch, actor_on):
+    """A user's nginx is traced, and makes a non-blocking connect to PHP-FPM for each request."""
+    program = actor_on(switch, options=["--restart-calls", "always"])
+    program("server = socket(AF_UNIX); server.bind('\\0fpm'); server.listen(1000)")
+
+    def calls_in_python(kind):
+        code = f"with socket(AF_UNIX, {kind}) as s: s.connect('\\0fpm')"
+        return counted(switch, lambda: program(code))["in_python"]
+
+    assert calls_in_python("SOCK_STREAM | SOCK_NONBLOCK") == 0
+    assert calls_in_python("SOCK_STREAM") == 1
+
+
 @pytest.mark.extended
 def test_connects_of_unix_sockets(switch, actor_on):
     free, confined = actor_on(switch, ip="10.1.10.1"), actor_on(switch, options=["--egress-allow", "example.org"])

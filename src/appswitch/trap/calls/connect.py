@@ -7,6 +7,7 @@ A connect for which the program waits (`--wait-for`) is held before that. A seco
 from __future__ import annotations
 
 import errno
+import os
 import socket
 from socket import AF_INET, AF_INET6, AF_UNIX, SO_DOMAIN, SOL_SOCKET
 
@@ -89,7 +90,8 @@ def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
         raise Failure(errno.ENOENT)
     host_route.check(attempt, raw or b"")
     attempt.program.proceed(attempt.call)
-    if (tracer := attempt.program.signal_tracer) is not None and (raw or b"").startswith(_UNIX):
+    tracer = attempt.program.signal_tracer
+    if tracer is not None and (raw or b"").startswith(_UNIX) and os.get_blocking(attempt.sock.fileno()):
         tracer.on_native_connect(attempt.call, attempt.cookie)
 
 
