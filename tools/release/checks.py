@@ -62,13 +62,13 @@ def all_checks() -> list[Check]:
     soak_checks = {check.name: check for check in map(_soak_check, defaults["SOAK_TESTS"].split())}
     gate = [
         Check("demo-cluster"),
-        Check("test-extended"),
-        Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
-        *(_settings_check(settings, SETTINGS_TIERS="not extended") for settings in _COMBINED_SETTINGS),
-        Check("test-packages"),
-        Check("compat"),
-        Check("test-kubernetes"),
         soak_checks.pop(_UPGRADE_UNDER_LOAD),
+        Check("compat"),
+        Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
+        Check("test-packages"),
+        Check("test-kubernetes"),
+        *(_settings_check(settings, SETTINGS_TIERS="not extended") for settings in _COMBINED_SETTINGS),
+        Check("test-extended"),
     ]
     periodic = [
         Check("test-tools"),
