@@ -51,7 +51,7 @@ class Sandbox:
         self._working_folder = survey.working_folder
         self._layout = survey.layout
         self._mounts = survey.layout.mounts()
-        self._run_dir, run_dir_links = paths.resolve(run_dir)
+        self._run_dir, run_dir_links = _resolve_run_dir(run_dir)
         self._layout.links |= run_dir_links
         #: The program's environment.
         self.environment = {name.encode(): value.encode() for name, value in survey.variables.items()}
@@ -193,6 +193,14 @@ def open_descriptors() -> list[int]:
             f"the sandbox's files cannot be watched ({os.strerror(error.errno or 0)}): raise "
             "fs.inotify.max_user_instances, or the limit of open files"
         ) from None
+
+
+def _resolve_run_dir(run_dir: str) -> tuple[str, dict[str, str]]:
+    """Return what `paths.resolve` does for the switch's directory. Raises SandboxError."""
+    try:
+        return paths.resolve(run_dir)
+    except FileNotFoundError:
+        raise SandboxError(f"the switch in {run_dir} ended while the sandbox was starting: try again") from None
 
 
 def _cannot_build(error: OSError) -> SandboxError:
