@@ -51,7 +51,7 @@ def _start(scene: Scene, switch: Switch, name: str, folder: Path) -> Running:
     else:
         script = f"cd {folder}; exec env $(cat .env) gradle --offline --no-daemon run"
         copy = scene.server(name, ["sh", "-c", script], env=_environment(scene))
-    copy.wait_output("Task :classes", BUILD_SECONDS)
+    copy.wait_output("Task :(classes|run)", BUILD_SECONDS)  # a terminal shows only the tasks that have output
     scene.place.clients.wait_service(name, 80)
     return copy
 
