@@ -128,7 +128,7 @@ def untrapped(scene: Scene) -> None:
 def quic(scene: Scene) -> None:
     source, python = scene.source("http3.py"), f"{scene.venv}/python"
     key, certificate = scene.work / "key.pem", scene.client_work / "certificate.pem"
-    subject = ["-subj", "/CN=web", "-addext", "subjectAltName=DNS:web"]
+    subject = ["-subj", "/CN=web", "-addext", "subjectAltName=DNS:web", "-addext", "basicConstraints=CA:FALSE"]
     words = ["-newkey", "rsa:2048", "-nodes", "-keyout", str(key), "-out", str(certificate), *subject]
     subprocess.run(["openssl", "req", "-x509", *words], check=True, capture_output=True)
     server = scene.server("web", [python, source, "serve", f"{scene.work}/blob", "443", certificate, key], 443)
