@@ -29,7 +29,7 @@ from typing import Any
 
 from appswitch.linux import libc
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.process import procmem
+from appswitch.linux.process import procfs, procmem
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.syscalls import seccomp
 from appswitch.linux.syscalls.seccomp import Call
@@ -239,6 +239,9 @@ class Inhabitant:
     def fill(self, data: bytes) -> None:
         self._ask("fill", data.hex())
 
+    def is_traced(self) -> bool:
+        return procfs.status(self.pid)["TracerPid"] != "0"
+
     def forget(self) -> None:
         """All its descriptors are closed."""
         self._ask("forget")
@@ -409,6 +412,9 @@ class Bench:
                 inhabitant.fill(step.memory)
                 self.handle(step.name, program, self._call(step))
                 self._turn()
+                # To abort a connection, the worker stops running threads, and only its timer releases them.
+                while inhabitant.is_traced():
+                    self._turn()
             parked = self._parked()
             for call_id, call in kernel.calls.items():
                 waits = self.inhabitant.threads[call.thread] in parked
