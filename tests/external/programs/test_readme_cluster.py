@@ -76,7 +76,7 @@ def test_the_cluster_commands_put_the_parts_into_the_cluster(machines):
         "prints TOKEN": [first],
         "on each other host": others,
         "on each host; then log in again": machines,
-        "on each host where you tried the examples above": [first],
+        "stops the daemon of the examples above, if it still runs": [first],
     }
     *preparation, start = filter(None, BLOCKS["sh"].splitlines())
     token = "TOKEN"

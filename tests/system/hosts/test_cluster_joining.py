@@ -195,7 +195,9 @@ def test_invalid_cluster_settings_are_refused(hosts: Make) -> None:
         assert sentence in refusal(one, "up", *words)
         nothing_is_left(one)
     two.up()
-    assert "this switch is not in a cluster: create one with" in refusal(two, "token")
+    advice = refusal(two, "token")
+    assert "this switch is not in a cluster: create one with" in advice
+    assert "add --secure" in advice
     assert "this switch is not in a cluster" in refusal(two, "leave")
     # A port that another switch has.
     one.up(*NODE)

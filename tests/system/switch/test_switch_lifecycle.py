@@ -94,7 +94,7 @@ def test_down_is_refused_while_programs_run(switch: Switch) -> None:
     wait_until(lambda: programs(switch) == ["sleeper"], lambda: "the program")
     refused = switch.control("down", status=1)
     assert "1 program runs under this switch (sleeper)" in refused.stderr
-    assert "--force" in refused.stderr
+    assert "`appswitch app down`, or use --force" in refused.stderr
     assert programs(switch) == ["sleeper"]
     before = roles(switch)
     forced = switch.control("down", "--force", status=0)

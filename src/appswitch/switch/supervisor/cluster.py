@@ -55,7 +55,7 @@ _MAX_TARGETS = 128
 _MAX_TARGET_LENGTH = 255
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
-    "at which other hosts reach this one"
+    "at which other hosts reach this one, and add --secure to encrypt its traffic"
 )
 _CERTIFICATE_KEPT = (
     "Its disk is a clone, or has one, so the certificate stays valid for the other machine. If none is left, run "

@@ -106,8 +106,8 @@ class Shutdown:
             which = ", ".join(names[:5]) + (", …" if len(names) > 5 else "")
             count, them = ("1 program runs", "it") if len(live) == 1 else (f"{len(live)} programs run", "them")
             raise SwitchError(
-                f"{count} under this switch ({which}): stop {them} first, or use --force, which leaves {them} "
-                "running but without network"
+                f"{count} under this switch ({which}): stop {them} first with `appswitch stop` or "
+                f"`appswitch app down`, or use --force, which leaves {them} running but without network"
             )
         if live and request.require_standby:
             self._check_standby()
