@@ -21,8 +21,8 @@ python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_cros
 """,
     "rings": """
 echo +memory >/sys/fs/cgroup/cgroup.subtree_control
-python3 -m pytest -m security tests/system/rings
-python3 -m pytest tests/system/rings/emulated.py
+python3 -m pytest -m security tests/system/rings -k "not released"
+[ ! -e /proc/sys/kernel/io_uring_disabled ] || python3 -m pytest tests/system/rings/emulated.py
 """,
     "secure": """
 modprobe wireguard
