@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import time
 from contextlib import suppress
 from pathlib import Path
 
@@ -25,6 +26,14 @@ def workers(switch):
 
 def children(pids):
     return [int(word) for pid in pids for word in Path(f"/proc/{pid}/task/{pid}/children").read_text().split()]
+
+
+def next_children(pids):
+    """Return the children that appear next, within a second. It never sleeps, because a creator answers at once."""
+    known, deadline = set(children(pids)), time.monotonic() + 1
+    while not (new := set(children(pids)) - known) and time.monotonic() < deadline:
+        pass
+    return new
 
 
 def test_inspect_names_the_option_once_a_ring_is_denied(shared, actor, ring_actor):
@@ -73,7 +82,7 @@ def test_a_stalled_creator_delays_only_its_own_call(shared, ring_actor):
     program("thread.start()")
 
     def stall_creator():
-        for pid in children(workers(shared)):
+        for pid in next_children(workers(shared)):
             with suppress(ProcessLookupError, FileNotFoundError):
                 os.kill(pid, signal.SIGSTOP)
                 assert program("read_file()") == "hello"  # meanwhile the worker has ended it, if it has answered
