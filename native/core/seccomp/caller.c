@@ -2,6 +2,7 @@
 #include "seccomp.h"
 
 #include <linux/kcmp.h>
+#include <sys/stat.h>
 #include <sys/uio.h>
 
 enum { FIELDS = Call_a5 + 1 };
@@ -118,24 +119,29 @@ static Object descriptor_owner(const struct call *call)
     return syscall(SYS_kcmp, as_int(process), as_int(thread), KCMP_FILES, 0, 0) ? thread : process;
 }
 
-/* Close a cached fdinfo file. */
+/* Close a cached file of /proc. */
 static void forget_file(Object files, Object key)
 {
     close((int)as_int(lookup(files, key)));
     delete(files, key);
 }
 
-/* Open the fdinfo file for `key`, (thread, number), and cache it in place of the oldest. */
-static int open_file(Object files, Object key)
+/* Cache an open file of /proc in place of the oldest, and return it. */
+static int cache_file(Object files, Object key, int file)
 {
-    char path[48];
-    snprintf(path, sizeof path, "/proc/%ld/fdinfo/%ld", as_int(item(key, 0)), as_int(item(key, 1)));
-    int file = own(open(path, O_RDONLY | O_CLOEXEC));
     Object oldest;
     if (length(files) >= as_int(SUPPORT(MAX_FDINFO_FILES)) && PyDict_Next(files, &(Py_ssize_t){0}, &oldest, NULL))
         forget_file(files, keep(new_reference(oldest)));
     store(files, key, integer(file));
     return disown(file);
+}
+
+/* Open and cache the fdinfo file for `key`, which is (thread, number). */
+static int open_file(Object files, Object key)
+{
+    char path[48];
+    snprintf(path, sizeof path, "/proc/%ld/fdinfo/%ld", as_int(item(key, 0)), as_int(item(key, 1)));
+    return cache_file(files, key, own(open(path, O_RDONLY | O_CLOEXEC)));
 }
 
 /* Read /proc's fdinfo for one of the caller's descriptors into a string, and return its length. */
@@ -153,6 +159,24 @@ size_t caller_describe(const struct call *call, int number, char *text, size_t c
     }
     text[size] = 0;
     return (size_t)size;
+}
+
+/* Return whether a process of the program is known to have only one thread. Each thread is a link to /proc/PID/task. */
+bool has_one_thread(Object program, Object process)
+{
+    enum { LINKS_WITHOUT_THREADS = 2 };
+    Object files = GET(program, _fdinfo), cached = lookup(files, process);
+    struct stat threads;
+    if (cached) {
+        if (!fstat((int)as_int(cached), &threads) && threads.st_nlink > LINKS_WITHOUT_THREADS)
+            return threads.st_nlink == LINKS_WITHOUT_THREADS + 1;
+        forget_file(files, process); /* that process has exited, and its id was reused */
+    }
+    char path[32];
+    snprintf(path, sizeof path, "/proc/%ld/task", as_int(process));
+    int directory = open(path, O_PATH | O_CLOEXEC);
+    return directory >= 0 && !fstat(cache_file(files, process, own(directory)), &threads) &&
+           threads.st_nlink == LINKS_WITHOUT_THREADS + 1;
 }
 
 static bool read_memory(const struct call *call, uint64_t address, void *to, size_t size)

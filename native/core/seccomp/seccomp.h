@@ -34,6 +34,7 @@ bool is_epoll(int directory, const char *name);
 int caller_copy_epoll(const struct call *, int number);
 int caller_copy_if_open(const struct call *, int number);
 size_t caller_describe(const struct call *, int number, char *text, size_t capacity);
+bool has_one_thread(Object program, Object process);
 bool caller_read(const struct call *, uint64_t address, void *to, size_t size);
 int caller_write_value(const struct call *, const void *value, size_t size);
 int caller_write_name(const struct call *, int family, struct name, uint32_t scope);

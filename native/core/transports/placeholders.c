@@ -120,21 +120,13 @@ bool placeholder_begin(struct attempt *attempt, int real, Object options, bool i
 
 /* Handing over */
 
-static bool has_one_thread(Object process)
-{
-    enum { LINKS_WITH_ONE_THREAD = 3 };
-    char path[32];
-    struct stat threads;
-    snprintf(path, sizeof path, "/proc/%ld/task", as_int(process));
-    return !stat(path, &threads) && threads.st_nlink == LINKS_WITH_ONE_THREAD;
-}
-
 /* Return the set of threads that are blocked on the placeholder, as sleepers.readers() does, or None if there is no
  * need to look. Each such thread holds a reference.
  */
-static Object find_readers(Object process, int number, int copy)
+static Object find_readers(Object record, int number, int copy)
 {
-    if (reference_count(copy) == OWN_REFERENCES || has_one_thread(process))
+    Object process = GET(record, process);
+    if (has_one_thread(GET(record, program), process) || reference_count(copy) == OWN_REFERENCES)
         return Py_None;
     return PYTHON(blocked_readers, process, integer(number));
 }
@@ -155,7 +147,7 @@ static bool is_unused(const struct attempt *attempt, Object record)
         return false;
     return !poll_readable((int)GET_INT(record, peer), 0) && !fcntl(attempt->sock, F_GETOWN) &&
            !has_other_thread(GET(record, readers), call) &&
-           !has_other_thread(find_readers(process, attempt->number, attempt->sock), call);
+           !has_other_thread(find_readers(record, attempt->number, attempt->sock), call);
 }
 
 static struct name name_in(Object name) { return name_from(item(name, 0), item(name, 1)); }
@@ -283,13 +275,13 @@ static int copy_placeholder(Object record, Object cookie)
 static bool make_ready(Object record, Object cookie)
 {
     Object row = item(GET(record, rows), 0);
-    if (!is_connected((int)GET_INT(record, real)) || !hosts_are_healthy(row))
+    if (!hosts_are_healthy(row))
         return false;
     int placeholder = copy_placeholder(record, cookie), peer = (int)GET_INT(record, peer);
     if (placeholder < 0 || tcp_state(placeholder) != TCP_SYN_SENT)
         return false;
     int number = (int)as_unsigned(item(GET(record, call), Call_a0));
-    SET(record, readers, find_readers(GET(record, process), number, placeholder)); /* connecting wakes them briefly */
+    SET(record, readers, find_readers(record, number, placeholder)); /* connecting wakes them briefly */
     reset_at_close(peer, true); /* if this worker dies, the program must not see a clean end */
     set_int_option(peer, IPPROTO_IP, IP_TTL, MAX_TTL);
     if (!connect_to_loopback(peer, AF_INET, htons((uint16_t)GET_INT(record, port))))
@@ -317,11 +309,13 @@ static bool make_ready(Object record, Object cookie)
 /* Handle the end of the handshake, or else the program's use of the placeholder, which the peer reports. */
 static void on_event(void *argument)
 {
-    Object cookie = unsigned_integer(*(uint64_t *)argument), record = record_of(cookie);
+    const struct epoll_event *event = argument;
+    Object cookie = unsigned_integer(event->data.u64), record = record_of(cookie);
     if (!record)
         return;
     core.pending_slots[0] = (uint64_t)GET_INT(GET(record, program), number) << 32; /* the owner of this work */
-    if (GET(record, ready_since) != Py_None || !make_ready(record, cookie))
+    bool has_connected = GET(record, ready_since) == Py_None && event->events == EPOLLOUT; /* without an error */
+    if (!has_connected || !make_ready(record, cookie))
         METHOD(record, escalate);
 }
 
@@ -331,6 +325,6 @@ void placeholders_serve(void)
     struct epoll_event ready[MAX_EVENTS];
     int count = epoll_wait(core.placeholders_epoll, ready, MAX_EVENTS, 0);
     for (int at = 0; at < count; at++)
-        guarded(on_event, &(uint64_t){ready[at].data.u64});
+        guarded(on_event, &ready[at]);
     core.pending_slots[0] = 0;
 }

@@ -297,7 +297,8 @@ class TrappedProgram:
             if reader is None
             else EpollsByReader(self.group, self._fdinfo_file, self._slow_paths, reader)
         )
-        self._fdinfo: dict[tuple[int, int], int] = {}  # open fdinfo files, by thread and descriptor number
+        #: Open fdinfo files, by thread and descriptor number. The core adds task directories, by process.
+        self._fdinfo: dict[tuple[int, int] | int, int] = {}
         #: Where its outside connections are made. An extension may replace this, and set `container`, in `attach`.
         self.network: ProgramNetwork = HOST_NETWORK
         self.container: Container | None = None
