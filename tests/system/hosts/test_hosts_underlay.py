@@ -74,10 +74,9 @@ def test_a_name_of_two_owners_on_two_hosts(hosts: Callable[..., Hosts], actor_on
     for host in lab:
         host.wait_service("bank", 80)
     # It is known, so another owner is refused, on whatever host, and told why.
-    refused = two.run(["true"], name="bank", user=theirs)
-    assert refused.wait() == 125
-    assert len(refused.errors().splitlines()) == 1
-    assert "bank" in refused.errors()
+    assert (refused := two.check(["true"], name="bank", user=theirs)).returncode == 125
+    assert len(refused.stderr.splitlines()) == 1
+    assert "bank" in refused.stderr
     # The same owner may have it there, too.
     assert two.check(["true"], name="bank", user=mine).returncode == 0
     server.close()
