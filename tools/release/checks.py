@@ -66,7 +66,6 @@ def all_checks() -> list[Check]:
         Check("compat"),
         Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
         Check("test-packages"),
-        Check("test-kubernetes"),
         *(_settings_check(settings, SETTINGS_TIERS="not extended") for settings in _COMBINED_SETTINGS),
         Check("test-extended"),
     ]
@@ -74,7 +73,7 @@ def all_checks() -> list[Check]:
         Check("test-tools"),
         Check("test-other-modes"),
         *map(_settings_check, defaults["SETTINGS"].split()),
-        *map(Check, ("pythons", "test-agents", "test-compose", "test-nomad")),
+        *map(Check, ("pythons", "test-agents", "test-compose", "test-kubernetes", "test-nomad")),
         *(
             Check(target, suite, {"ENGINE_SUITES": suite})
             for target in ("test-new-docker", "test-new-podman")
