@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from appswitch.linux.process import procfs
+from support.constants import environment_with
 from support.modes import MODES, Person
 from support.needs import need, sandboxes
 from support.program import Program, wait_until
@@ -130,6 +131,16 @@ def test_a_process_is_traced_without_any_call_until_its_exec(switch: GeneratorSw
     wait_until(lambda: not tracers_for(program.pid), lambda: "the tracer's exit")
     assert (procfs.process_name(program.pid), tracer_of(program.pid)) == ("cat", 0)
     assert "has died" not in switch.cli("logs")
+
+
+def test_a_new_program_is_scanned_although_others_have_used_up_the_share(
+    appswitch_command: Callable[[Person], Path], handling: Path
+) -> None:
+    constants = {"trap.signals.handler_search._SHARE": 1e-7, "trap.signals.handler_search._START_CREDIT": 0.2}
+    with closing(Switch(MODES[0], appswitch_command)) as switch:
+        switch.up("--workers", "1", env=environment_with(switch.work, constants))
+        for _ in range(2):
+            await_verdict(switch, start(switch, handling, "plain", "exec").pid)
 
 
 def test_a_shell_stays_untraced_while_its_child_is_traced(shared: GeneratorSwitch, handling: Path) -> None:

@@ -32,6 +32,8 @@ _FIRST_INTERVAL, _MAX_INTERVAL = 0.005, 0.75
 _INTERVAL_GROWTH = 1.5
 #: The share of a worker's time that scans may take, and the seconds over which they can save that up.
 _SHARE, _SAVING_PERIOD = 0.003, 3.0
+#: The seconds that each new program adds to that share, so that others cannot delay its first scans, and their maximum.
+_START_CREDIT, _MAX_CREDIT = 0.008, 0.2
 
 
 class HandlerSearch:
@@ -48,6 +50,7 @@ class HandlerSearch:
         self._queue: list[tuple[float, int]] = []
         self._timer = Timer(worker.events, self._scan_next)
         self._paused_until = 0.0
+        self._credit = 0.0
         #: The `known_callers` that are not empty, by program.
         self._known_callers: dict[int, dict[int, None]] = {}
         worker.listeners.on_sweep.append(self._forget_callers)
@@ -55,6 +58,7 @@ class HandlerSearch:
     def attach(self, program: TrappedProgram, pid: int, answer: Callable[[Call], None]) -> None:
         handlers = ProgramHandlers(self._worker, self, program, pid, answer)
         program.handler_watch = self._programs[program.number] = handlers
+        self._credit = min(self._credit + _START_CREDIT, _MAX_CREDIT)
         self.restart(program.number)
 
     def detach(self, program: TrappedProgram) -> None:
@@ -92,7 +96,15 @@ class HandlerSearch:
         while self._queue and self._due.get(self._queue[0][1]) != self._queue[0][0]:
             heapq.heappop(self._queue)
         if self._queue:
-            self._timer.start_at(max(self._queue[0][0], self._paused_until))
+            due = self._queue[0][0]
+            self._timer.start_at(due if self._credit else max(due, self._paused_until))
+
+    def _charge(self, seconds: float) -> None:
+        """Take a scan's processor time from the credit, or pause the scans to stay within their share."""
+        if self._credit:
+            self._credit = max(0.0, self._credit - seconds)
+        else:
+            self._paused_until = max(self._paused_until, time.monotonic() - _SAVING_PERIOD) + seconds / _SHARE
 
     def _scan_next(self) -> None:
         due, number = heapq.heappop(self._queue)
@@ -102,8 +114,7 @@ class HandlerSearch:
             started = time.thread_time()
             with suppress(OSError):  # the worker lacks descriptors
                 self._worker.events.owned_by(number, self._programs[number].scan)()
-            pause = (time.thread_time() - started) / _SHARE
-            self._paused_until = max(self._paused_until, time.monotonic() - _SAVING_PERIOD) + pause
+            self._charge(time.thread_time() - started)
             if self._intervals[number] <= _MAX_INTERVAL:
                 self._schedule(number)
         self._start_timer()

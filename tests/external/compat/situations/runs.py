@@ -75,4 +75,5 @@ def _judge(program: Running, pattern: str) -> str:
     if re.search(pattern, said):
         return ""
     lines = [line.strip() for line in said.splitlines() if line.strip()]
-    return " / ".join(lines[-3:])[-300:] or f"exit code {program.returncode}, without a message"
+    del lines[1:-2]  # Ruby names the error in the first line, and Python in the last
+    return " / ".join(line[-200:] for line in lines) or f"exit code {program.returncode}, without a message"
