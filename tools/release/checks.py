@@ -63,13 +63,14 @@ def all_checks() -> list[Check]:
     gate = [
         Check("demo-cluster"),
         soak_checks.pop(_UPGRADE_UNDER_LOAD),
-        Check("compat"),
+        Check("compat", "quick", {"COMPAT_ARGS": "--quick"}),
         Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
         Check("test-packages"),
         *(_settings_check(settings, SETTINGS_TIERS="not extended") for settings in _COMBINED_SETTINGS),
         Check("test-extended"),
     ]
     periodic = [
+        Check("compat", "full"),
         Check("test-tools"),
         Check("test-other-modes"),
         *map(_settings_check, defaults["SETTINGS"].split()),
