@@ -49,14 +49,17 @@ def test_file_and_as_choose_a_copy_and_all_means_every_copy(own_host, folder_on)
 
 
 def test_logs_are_cut_and_followed(own_host, folder_on):
-    script = "echo one; echo two; until test -e go; do sleep 0.1; done; echo three; exec SERVE 80"
+    first, second = (f"until test -e {name}; do sleep 0.1; done" for name in ("first", "second"))
+    script = f"{first}; echo one; echo two; {second}; echo three; exec SERVE 80"
     # It is ready at once, because notices about a slow start would join the log.
     shop = folder_on(own_host, "logs", f'[web]\nrun = "{script}"\nready = "start"')
     shop.app("up", "-d")
     follower = shop.start("logs", "--follow")
+    follower.wait_output("ready")  # or that notice could become the last line
+    shop.write("first", "")
     follower.wait_output("two")
     assert shop.app("logs", "--tail", "1").stdout == "web | two\n"
-    shop.write("go", "")
+    shop.write("second", "")
     follower.wait_output("three")
 
 
