@@ -47,6 +47,7 @@ def test_ssh_shows_the_refusal_of_a_server_that_closes_at_once(tmp_path: Path) -
     assert not failures(find("OpenSSH", QUICK_REFUSAL), ONE_HOST, 20, tmp_path)
 
 
+@pytest.mark.extended
 def test_the_first_connect_of_openldap_survives_a_refusing_instance(tmp_path: Path) -> None:
     need("ldapwhoami")
     assert not failures(find("OpenLDAP", REFUSING_INSTANCE), THREE_HOSTS, 2, tmp_path)

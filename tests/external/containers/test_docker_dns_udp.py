@@ -140,6 +140,7 @@ def test_the_engines_answers_are_reused_for_a_second(docker: Machine) -> None:
         docker.sh("docker rm -f runc-2")
 
 
+@pytest.mark.extended
 def test_a_host_program_uses_short_names_that_are_unambiguous(docker: Machine) -> None:
     said = docker.sh("appswitch run -- sh -c './probe look_up api; ./probe look_up db'")
     assert said.split() == [vip(docker, "api.shop"), "unknown"]

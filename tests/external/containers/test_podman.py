@@ -30,6 +30,7 @@ def test_by_name_by_group_and_by_published_port(machine: Machine, run: str) -> N
     assert machine.sh("curl -sS http://127.0.0.1:8080/") == "hello"
 
 
+@pytest.mark.extended
 def test_doctor_names_a_container_whose_labels_are_ignored(machine: Machine, run: str) -> None:
     machine.sh(f"{run} --runtime runc -d --name forgetful {GROUP}=1 {BOX}")
     machine.sh(f"{run} --runtime runc -d --name unlabelled {BOX}")

@@ -16,7 +16,7 @@ def test_the_readme_works_as_documented(follow: Callable[[list[str]], list[str]]
     follow(readme_without_git())
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_two_worktrees_work_as_the_readme_says(follow: Callable[[list[str]], list[str]]) -> None:
     follow(readme_worktrees())
 
@@ -27,7 +27,7 @@ def test_the_front_page_works_as_documented(follow: Callable[[list[str]], list[s
     follow([*commands((ROOT / "docs/README.md").read_text()), "appswitch stop db; wait; appswitch down"])
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_the_tutorial_works_as_documented(follow: Callable[[list[str]], list[str]]) -> None:
     need("git")
     follow(list(commands((ROOT / "docs/tutorial.md").read_text())))

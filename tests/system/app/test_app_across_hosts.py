@@ -51,7 +51,7 @@ def assert_each_worker_is_reached(lab, a, b):
     assert answers == [f"shop/{host}#{number}" for host, number in workers * 2]
 
 
-@pytest.mark.slow
+@pytest.mark.extended
 def test_a_server_calls_back_each_worker_and_each_host_runs_its_step(hosts, folder_on):
     lab, a, b = pair(hosts, folder_on, WORKERS)
     assert_each_worker_is_reached(lab, a, b)

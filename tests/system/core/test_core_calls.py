@@ -145,6 +145,7 @@ def test_an_accept_is_woken_for_another_workers_client(two_workers, actor_on):
     assert (grown["in_python"], grown["accepted"]) == (0, TIMES)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("without", ["", "cached-checks"])
 def test_cached_checks_follow_a_listeners_changes(appswitch_command, sanitized, actor_on, without):
     with contextmanager(_switch)(appswitch_command, sanitized | {"APPSWITCH_WITHOUT": without}, "2") as switch:

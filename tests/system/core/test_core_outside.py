@@ -104,6 +104,7 @@ def test_connects_names_options_and_flows(internet, client_with, web, entries):
     ] * 2
 
 
+@pytest.mark.extended
 def test_earlier_options_duplicates_and_the_owner(internet, client_with):
     host, client = internet[0], client_with()
     code = f"""

@@ -46,6 +46,7 @@ def test_a_service_on_another_host(lab, program_on):
     clear(here)
 
 
+@pytest.mark.extended
 def test_an_offloaded_conversation_meets_a_new_fault(lab, program_on):
     host = lab[0]
     program_on(host, "metrics")("serve(80, '0.0.0.0')")

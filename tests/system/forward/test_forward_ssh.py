@@ -209,6 +209,7 @@ def test_a_refused_login_is_repeated_only_after_a_renewal(account, server, start
     assert account.refusals == before + 1
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("cause", ["unconfirmed", extended("removed")])
 def test_it_resumes_when_the_agent_signs_again(account, server, start, cause):
     path, away = account.folder / f"agent-{cause}", account.folder / f"away-{cause}"

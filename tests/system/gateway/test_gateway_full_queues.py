@@ -115,6 +115,7 @@ def waiting(edge, server, program):
     return start
 
 
+@pytest.mark.extended
 def test_clients_of_another_host_wait_in_the_kernel_and_outlast_a_drain(edge, waiting):
     full, client = waiting("drained")
     edge.a.control("drain", "drained")

@@ -113,6 +113,7 @@ def assert_all_are_answered(client, server, count):
     assert client(f"len(collect(sockets, {count}))") == count
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("path", PATHS)
 def test_a_burst_arrives_in_both_directions(peers, scaled, path):
     client, server = peers(path)

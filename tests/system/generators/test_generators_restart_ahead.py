@@ -60,6 +60,7 @@ def await_verdict(switch: Switch, pid: int) -> None:
     wait_until(lambda: f"process {pid} of program" in switch.cli("logs"), switch.describe)
 
 
+@pytest.mark.extended
 def test_ruby_loses_no_request_to_its_children(shared: GeneratorSwitch) -> None:
     (shared.work / "index.html").write_text("hello")
     shared.run([need("busybox"), "httpd", "-f", "-p", "80"], name="web", ip="100.64.9.1")
@@ -203,6 +204,7 @@ def test_sigaction_does_not_wait_for_the_worker(shared: GeneratorSwitch, handlin
         assert program.wait() == 0
 
 
+@pytest.mark.extended
 def test_a_traced_process_stays_so_across_an_upgrade_and_a_restart(switch: GeneratorSwitch, python: str) -> None:
     program = Signalled(switch, python)
     program.call("getsockname")

@@ -363,6 +363,7 @@ def test_the_last_error_is_returned_when_all_instances_refuse(
     assert gone_client(f"reach('{way}', '{vip}', 80, prepare)") == "ETIMEDOUT"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("refusals", [1, 3])
 def test_so_error_does_not_wait_for_the_next_instance(hosts, actor_on, tmp_path, python, vip, refusals) -> None:
     """The first refuses, the others are slow to answer, and only the last works. The client has no placeholder."""
@@ -427,6 +428,7 @@ def interrupted(restart, host, port):
 """
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("fast_open", [1, 0])
 @pytest.mark.parametrize("restart", [True, False])
 def test_signals_while_a_connect_waits(ab: Hosts, gone_client: Actor, vip: str, restart: bool, fast_open: int) -> None:

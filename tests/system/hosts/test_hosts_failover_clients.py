@@ -190,6 +190,7 @@ def test_a_client_that_was_seen_to_ask_may_ask_late(lab):
     assert lab.spliced() == spliced
 
 
+@pytest.mark.extended
 def test_on_a_lan_a_client_that_only_polls_is_not_copied(holding_lab):
     lab = holding_lab
     working, refusing = lab.service("working"), lab.service("refusing")
@@ -209,6 +210,7 @@ def test_a_client_is_held_only_until_it_has_asked(holding_lab):
     assert second < round_trip <= first
 
 
+@pytest.mark.extended
 def test_a_burst_over_a_slow_link_is_not_held_one_by_one(holding_lab):
     lab = holding_lab
     working = lab.service("working")

@@ -154,6 +154,7 @@ def test_a_member_of_0_4_0_keeps_balancing_until_its_upgrade(hosts, actor_on, ap
     wait_until(lambda: client("gethostbyname('web')") not in dig(new, "instances.web"), new.describe)
 
 
+@pytest.mark.extended
 def test_a_list_over_tcp_is_reused_until_it_changes(pair, actor_on):
     one, two = pair
     client = actor_on(one, env={"RES_OPTIONS": "use-vc"})

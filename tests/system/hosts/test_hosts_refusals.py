@@ -92,6 +92,7 @@ class Application:
         assert self.client.end() == "?" or self.here.counters()["udp_unanswered"] > before["udp_unanswered"]
 
 
+@pytest.mark.extended
 @both_protocols
 @pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
 def test_a_port_that_was_refused_without_asking_works_at_once(pair, udp_on, protocol, address):

@@ -17,6 +17,7 @@ KERNEL = ("--generator", "kernel")
 WITH_KERNEL = pytest.param(KERNEL, marks=pytest.mark.not_in("user", reason="needs eBPF"))
 
 
+@pytest.mark.extended
 def test_java_reads_the_reply_of_a_server_that_has_closed(pair, actor_on):
     need("java")
     host, _ = pair

@@ -107,6 +107,7 @@ def test_the_first_datagram_arrives_with_native_addresses(application, far: int,
         client("c.close()")
 
 
+@pytest.mark.extended
 @PLACEMENTS
 def test_a_third_program_reaches_a_clients_own_port(application, far: int) -> None:
     client, server, third = application(far, 0, 0)

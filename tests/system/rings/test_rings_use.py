@@ -131,6 +131,7 @@ def test_a_ring_reads_and_writes_a_connection_and_is_traced(ring_actor):
     client.program.wait_output(r"io_uring_setup\(4\) = \d+")
 
 
+@pytest.mark.extended
 def test_rings_survive_the_switchs_restarts(switch, actor_file, python):
     program = with_rings(start_actor(switch, actor_file.parent, python, options=[OPTION]))
     denied = with_rings(start_actor(switch, actor_file.parent, python, "denied"))

@@ -46,6 +46,7 @@ def suggestions(switch: Switch) -> list[str]:
     return [line for line in switch.cli("logs").splitlines() if TRAP in line]
 
 
+@pytest.mark.extended
 @with_and_without_core
 def test_random_histories_end_as_with_the_listing(
     new_switch: Callable[..., Switch], scene: Scene, without: str
@@ -60,6 +61,7 @@ def test_random_histories_end_as_with_the_listing(
     assert switch.ask("status")["counters"]["faults"] == 0
 
 
+@pytest.mark.extended
 @with_and_without_core
 def test_a_large_epoll_is_listed_only_without_the_trap(
     new_switch: Callable[..., Switch], scene: Scene, without: str

@@ -48,6 +48,7 @@ def test_each_service_can_have_as_many_connections_as_there_are_ports(start):
         server("for sock in (*listeners, *accepted): sock.close()")
 
 
+@pytest.mark.extended
 def test_binding_only_an_address_leaves_the_port_to_the_connect(start):
     server, client = start(), start()
     server(f"listeners = [listen(port, backlog={RANGE_SIZE}) for port in {SERVICES}]")
@@ -60,12 +61,14 @@ def test_binding_only_an_address_leaves_the_port_to_the_connect(start):
     assert client("sock.getsockname()[0] == web and sock.getsockname()[1] >= 50000")
 
 
+@pytest.mark.extended
 def test_the_ports_of_closed_sockets_can_be_bound_again(start):
     client = start()
     client("narrow_ports(50000, 100)")
     client("for _ in range(300): sock = socket(); sock.bind(('', 0)); sock.close()")
 
 
+@pytest.mark.extended
 def test_a_range_of_one_port_serves_several_connections(start):
     server, client = start(), start()
     server(f"listeners = [listen(port) for port in {SERVICES}]")

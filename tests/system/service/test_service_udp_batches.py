@@ -59,6 +59,7 @@ def beginning(
     return server, client
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("sending", "taking", "server_ip", "client_ip"), CASES)
 def test_a_batch_stays_whole_for_a_receiver_with_gro(
     on_device: Start, sending: str, taking: str, server_ip: str, client_ip: str | None

@@ -8,6 +8,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 
+@pytest.mark.extended
 def test_every_listed_mistake_still_matches_the_source_and_has_tests() -> None:
     plan = tomllib.loads((mistakes.ROOT / "tools/mistakes.toml").read_text())
     files = {words.partition(" ")[0] for mistake in mistakes.draw(plan, 1) for words in mistake.tests}

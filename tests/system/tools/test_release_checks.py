@@ -76,6 +76,7 @@ def test_every_file_that_pytest_does_not_find_is_run_in_full(commands):
     assert files - named == set()
 
 
+@pytest.mark.extended
 def test_every_test_that_pytest_finds_is_run_in_every_mode(commands):
     tiers = [arguments for arguments in commands if not paths_in(arguments)]
     argv = [sys.executable, Path(__file__).with_name("src") / "collect.py"]

@@ -29,6 +29,7 @@ OVER_TCP = (
 """Scenes with a connection that waits for room in the accept queue, and over TCP stands at once (tcp.py)."""
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "file", [pytest.param(file, marks=pytest.mark.slow if file == "interrupted.py" else []) for file in FILES]
 )

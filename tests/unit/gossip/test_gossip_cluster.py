@@ -36,6 +36,7 @@ def test_members_may_join_concurrently_through_any_member() -> None:
     world.until(lambda: world.agree(hosts), "all to know all")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("size", "limit"), [(2, 8.0), (3, 10.0), (10, 20.0), (50, 20.0)])
 def test_a_death_is_noticed_by_all(size: int, limit: float) -> None:
     """Until the first probe a round over all at worst, then the suspicion; short, since the others confirm it."""
@@ -63,6 +64,7 @@ def test_many_die_at_once() -> None:
     assert world.agree(rest)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("loss", [0.0, 0.05, 0.2])
 def test_packet_loss_causes_no_false_deaths(loss: float) -> None:
     world = World(7, loss=loss)
@@ -73,6 +75,7 @@ def test_packet_loss_causes_no_false_deaths(loss: float) -> None:
         assert all(host.counts["gossip_probe_failed"] == 0 for host in hosts)
 
 
+@pytest.mark.extended
 def test_without_indirect_probes_packet_loss_causes_suspicions() -> None:
     """Control: what the test above shows is the work of indirect and TCP probes, and then of refutation."""
     alone = replace(LAN, indirect_probes=0, probe_repeat=1e9)
@@ -189,6 +192,7 @@ def test_new_meta_is_known_to_all() -> None:
         hosts[0].core.set_meta(bytes(513), world.now)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("left", "right"), [(2, 3), (1, 4), (10, 10)])
 def test_a_partition_heals(left: int, right: int) -> None:
     world = World(15)
@@ -276,6 +280,7 @@ def test_equal_seeds_make_equal_runs() -> None:
     assert trace(18) != trace(19)
 
 
+@pytest.mark.extended
 def test_a_late_leave_message_still_counts() -> None:
     """One host lost it and declared the member dead: it learns better at the next exchange of states."""
     world = World(19)

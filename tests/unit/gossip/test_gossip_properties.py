@@ -101,6 +101,7 @@ class Storm:
             assert tables(host).replica.rows(host.name) == self.rows[host.name], "and right"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("seed", range(8))
 def test_tables_converge_to_the_correct_state(seed: int) -> None:
     """Loss, doubling, reordering, partitions, pauses, slow members, other clocks, crashes and restarts."""
