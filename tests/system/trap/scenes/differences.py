@@ -115,11 +115,14 @@ KEPT: list[object] = []
 
 @scene
 def other_calls_are_interrupted() -> object:
-    """A handler without SA_RESTART that runs during a trapped call gives EINTR, natively never."""
+    """A handler without SA_RESTART that runs during a trapped call gives EINTR, natively never.
+
+    The signal is not that of a child or a timer, because the switch restarts the calls of a process that handles those.
+    """
     server = listening()
     room, length = ctypes.create_string_buffer(64), ctypes.c_int(64)
     KEPT.extend((room, length))
-    storm = Storm(NO_RESTART, LIMIT)
+    storm = Storm(NO_RESTART, LIMIT, number=signal.SIGUSR1)
     # Natively a second; trapped at least five, should the first signals all miss.
     found = any(raw("getsockname", server.fileno(), room, ctypes.byref(length)) == "EINTR" for _ in range(300_000))
     storm.end()

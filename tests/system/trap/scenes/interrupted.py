@@ -486,13 +486,13 @@ def killed_while_it_connects() -> object:
 
 
 class Storm:
-    """SIGALRM from another process, at this rate for these seconds, then more and more slowly until it is over.
+    """A signal from another process, at this rate for these seconds, then more and more slowly until it is over.
 
     So that even where nothing gets done between two signals, because the machine is busy, everything does in the end.
     """
 
-    def __init__(self, interrupt: bool, seconds: float, hertz: int = 1000) -> None:
-        self._seen = handle(signal.SIGALRM, interrupt)
+    def __init__(self, interrupt: bool, seconds: float, hertz: int = 1000, number: int = signal.SIGALRM) -> None:
+        self._seen = handle(number, interrupt)
         self._end = time.monotonic() + seconds
         reader, self._writer = os.pipe()
         parent = os.getpid()
@@ -500,7 +500,7 @@ class Storm:
         def send() -> None:
             interval = 1 / hertz
             while not select.select([reader], [], [], interval)[0]:
-                os.kill(parent, signal.SIGALRM)
+                os.kill(parent, number)
                 if time.monotonic() > self._end:
                     interval = min(interval * 1.02, 0.2)
 
