@@ -43,13 +43,24 @@ def test_programs_survive_the_switchs_processes(hosts, kernel_on, udp_on):
     assert client(f"outcome('{address}', 80, AF_INET)") == "ECONNREFUSED"
     assert client("held.send(b'on') and held.recv(9).decode()") == "on"
     assert "adopted programs of an earlier switch (3)" in host.cli("up", "--workers", "1")
-    wait_until(lambda: client("outcome('web', 80)") == "hello", lambda: "the adoption")
     everything_works(server, client, other)
 
     groups = [group_of(actor.pid) for actor in (server, client)]
     server.close()
     client.close()
     wait_until(lambda: not host.role("compiler") and not any(map(os.path.exists, groups)), lambda: "the clean-up")
+
+
+def test_adopted_programs_connect_as_soon_as_up_returns(hosts, kernel_on):
+    [host] = hosts(1)
+    host.up("--workers", "1")
+    server, client = kernel_on(host, "web"), kernel_on(host)
+    server("greet(listen(80), 'hello')")
+    address = client("gethostbyname('web')")  # a lookup after `up` would give the switch time
+    for _ in range(3):
+        host.cli("down", "--force")
+        host.cli("up", "--workers", "1")
+        assert client(f"outcome('{address}', 80, AF_INET)") == "hello"
 
 
 def test_a_full_map_and_a_dead_switch_fail_closed(hosts, kernel_on, public):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import ClassVar
 
 from appswitch.channel.codec import Message
@@ -111,3 +112,11 @@ class SupervisorExtension:
 
 
 NewExtensions = Callable[[SupervisorContext, ProgramControl], Sequence[SupervisorExtension]]
+
+
+def when_all_applied(extensions: Sequence[SupervisorExtension], then: Callable[[], object]) -> None:
+    """Call `then` when each of these extensions enforces what the table says."""
+    if extensions:
+        extensions[0].when_applied(partial(when_all_applied, extensions[1:], then))
+    else:
+        then()

@@ -25,6 +25,7 @@ from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.installation import pinning
 from appswitch.linux.events import nonblocking
+from appswitch.linux.events.timers import Timer
 from appswitch.switch import port_advice
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import EXITS_KEY, LAST_EXIT_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem
@@ -46,6 +47,7 @@ from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient, ControlServer
 from appswitch.switch.supervisor.dispatch import Dispatcher
+from appswitch.switch.supervisor.extension import when_all_applied
 from appswitch.switch.supervisor.handlers import add_core_handlers
 from appswitch.switch.supervisor.health import HealthCheck
 from appswitch.switch.supervisor.keeper_link import KeeperLink
@@ -62,6 +64,9 @@ from appswitch.switch.supervisor.workers.isolation import Isolation
 from appswitch.switch.supervisor.workers.watchdog import Watchdog
 from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
 from appswitch.table import changes
+
+#: Seconds that a new switch waits for its features to serve the adopted programs.
+_EXTENSIONS_TIMEOUT = 10.0
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -206,6 +211,7 @@ class Supervisor:
             Component(start=partial(run_dir_setup.protect, context, self._shutdown.on_run_dir_lost)),
             Component(start=HostFiles(context).open),
             Component(resume=partial(announce_upgrade, context.run_dir, in_progress=False)),
+            Component(create=self._await_extensions),
         ]
 
     def open(self) -> None:
@@ -271,6 +277,19 @@ class Supervisor:
                 loop.turn()
             self._cluster.remove_tunnel()
             raise SwitchError(failure or "the switch was stopped before it was up")
+
+    def _await_extensions(self) -> None:
+        """Run the loop until the features serve the adopted programs, whose connections are refused until then."""
+        loop = self._context.loop
+        results: list[bool] = []
+        when_all_applied(self._extensions, partial(results.append, True))
+        timeout = Timer(loop, partial(results.append, False))
+        timeout.start(_EXTENSIONS_TIMEOUT)
+        while not results and not self._shutdown.in_progress:
+            loop.turn()
+        timeout.cancel()
+        if results == [False]:
+            log.warning("adopted programs with --generator kernel cannot connect yet: see `appswitch status`")
 
     def _create_control_socket(self) -> None:
         listener = control.listen(self._context.run_dir.control, self._settings.socket_mode, self._settings.socket_gid)

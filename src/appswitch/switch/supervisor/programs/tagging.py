@@ -23,7 +23,7 @@ from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
-from appswitch.switch.supervisor.extension import SupervisorExtension
+from appswitch.switch.supervisor.extension import SupervisorExtension, when_all_applied
 from appswitch.switch.supervisor.programs import selection
 from appswitch.switch.supervisor.programs.confirmations import Confirmations, Unconfirmed
 from appswitch.table.store import Table
@@ -59,7 +59,7 @@ class Tagging:
         for extension in self._extensions:
             extension.on_retagged(entries)
         answer = partial(self._answer, client, rows)
-        self._confirmations.wait(client, sent, partial(_when_applied, self._extensions, answer))
+        self._confirmations.wait(client, sent, partial(when_all_applied, self._extensions, answer))
 
     def notify_children(self, entry: ProgramEntry, tags: Tags) -> Unconfirmed:
         """Give a program the tags that are already in the table."""
@@ -80,14 +80,6 @@ class Tagging:
         if not selected and not request.missing_ok:
             raise selection.unknown_program_error(registry.attached(), request.target)
         return selected
-
-
-def _when_applied(extensions: Sequence[SupervisorExtension], then: Callable[[], object]) -> None:
-    """Call `then` when each of these extensions enforces what the table says."""
-    if extensions:
-        extensions[0].when_applied(partial(_when_applied, extensions[1:], then))
-    else:
-        then()
 
 
 def _with_changed_tags(entries: list[ProgramEntry], changes: Sequence[str]) -> list[ProgramEntry]:
