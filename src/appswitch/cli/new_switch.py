@@ -9,7 +9,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from appswitch import assembly
-from appswitch.cli import which_switch
+from appswitch.cli import readiness, which_switch
 from appswitch.cli.commands.join import warn_if_unreachable
 from appswitch.cli.logout import logout_warning
 from appswitch.cli.main import print_status
@@ -98,6 +98,11 @@ def _serve(settings: Settings, lock: int, config: Config, foreground: bool, mess
             warn_if_unreachable(run_dir)
         if settings.gateway.wanted:
             already_up.warn_if_no_gateway(run_dir)
+        if unserved_count and (causes := readiness.await_processes(run_dir, only="compiler")):
+            raise SwitchError(
+                "the switch has started and keeps running, but its adopted programs with --generator kernel cannot "
+                f"connect; {'; '.join(causes)}"
+            )
         print_status(message + unserved_programs.startup_note(run_dir, unserved_count))
         os._exit(0)  # the interpreter's shutdown would copy each page that it now shares with the switch
 

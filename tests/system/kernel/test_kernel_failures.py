@@ -63,6 +63,28 @@ def test_adopted_programs_connect_as_soon_as_up_returns(hosts, kernel_on):
         assert client(f"outcome('{address}', 80, AF_INET)") == "hello"
 
 
+def test_up_fails_while_adopted_programs_cannot_connect(hosts, kernel_on, public):
+    [host] = hosts(1)
+    fault = public / "compiler-fails"
+    fault.touch()
+    patch = f"import os\nif os.path.exists({str(fault)!r}): os._exit(3)"
+    place = install(public / "failing-compiler", "96", **{"../features/kernel/compiler/compiler": patch})
+    host.up("--workers", "1")
+    server, client = kernel_on(host, "web"), kernel_on(host)
+    server("greet(listen(80), 'hello')")
+    address = client("gethostbyname('web')")
+    connect = f"outcome('{address}', 80, AF_INET)"
+    host.cli("down", "--force")
+
+    command = up(host, place, "--workers", "1")
+    assert (command.returncode, command.output()) == (1, "")
+    assert "adopted programs with --generator kernel cannot connect; the compiler keeps exiting" in command.errors()
+    assert client(connect) == "ECONNREFUSED"
+
+    fault.unlink()
+    wait_until(lambda: client(connect) == "hello", lambda: "a compiler that works")
+
+
 def test_a_full_map_and_a_dead_switch_fail_closed(hosts, kernel_on, public):
     host, outside = hosts(2)
     place = install(

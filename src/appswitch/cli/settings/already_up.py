@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import appswitch
 from appswitch import __version__, formats
+from appswitch.cli import readiness
 from appswitch.cli.commands.join import membership_message, warn_if_unreachable
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.parsing.options import Values
@@ -20,8 +21,7 @@ from appswitch.cli.which_switch import ALREADY_UP
 from appswitch.control import capabilities, client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import GetHealth, GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
-from appswitch.model import switch_health
+from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
 from appswitch.router.membership import SavedOption, saved_options
 from appswitch.switch import address_range
 from appswitch.switch.settings.effective import actual_socket
@@ -29,9 +29,6 @@ from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSp
 
 #: The switch's main modules. They are imported before an upgrade, so that a broken installation fails early.
 _MAIN_MODULES = ("assembly", "switch.daemon", "router.router", "relay.relay", "trap.loop")
-#: Seconds for all processes to serve again after an upgrade, and between checks of that.
-_SERVING_TIMEOUT = 20.0
-_POLL_INTERVAL = 0.05
 
 
 class RunningSwitch(NamedTuple):
@@ -82,7 +79,8 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
         yield _upgrade(run_dir)
         switch = _read_settings(run_dir, config)
         client.request(run_dir, SyncSettings(options=switch.options))
-        _await_serving(run_dir)
+        if causes := readiness.await_processes(run_dir):
+            raise SwitchError(f"the switch was upgraded, but does not serve fully; {'; '.join(causes)}")
         if not keep_settings:
             diff = _check(values, switch, config)
     if keep_settings:
@@ -236,20 +234,6 @@ def warn_if_no_gateway(run_dir: RunDir) -> None:
         from appswitch.switch.policy import health  # imported late, because it loads parts of the switch
 
         warn(health.refused_gateway(refusal))
-
-
-def _await_serving(run_dir: RunDir) -> None:
-    """Wait until every process of an upgraded switch serves. Raises SwitchError if one does not."""
-    deadline = time.monotonic() + _SERVING_TIMEOUT
-    while True:
-        health = client.request(run_dir, GetHealth())["result"]
-        if not (waiting := [role for role, state in health["processes"].items() if state != switch_health.SERVING]):
-            return
-        problems = [problem for problem in health["problems"] if problem["kind"] in switch_health.PROCESS_KINDS]
-        if time.monotonic() > deadline or any(problem["kind"] == switch_health.CRASHING for problem in problems):
-            causes = [problem["text"] for problem in problems] or [f"{waiting[0]} is starting: see `appswitch status`"]
-            raise SwitchError(f"the switch was upgraded, but does not serve fully; {'; '.join(causes)}")
-        time.sleep(_POLL_INTERVAL)
 
 
 def _upgrade(run_dir: RunDir) -> str:
