@@ -50,7 +50,8 @@ def gateway_for(source):
 
 def client_at(edge, source):
     """Return a socket of the outside machine that sends from this address."""
-    edge.outside.ip(f"address replace {source} dev lo")
+    flags = "nodad" if ":" in source else ""  # a tentative IPv6 address cannot be bound
+    edge.outside.ip(f"address replace {source} dev lo {flags}")
     return edge.connect(PORT, gateway_for(source), SOCK_DGRAM, source)
 
 

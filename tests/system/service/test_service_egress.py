@@ -63,9 +63,10 @@ def host_addresses() -> Iterator[dict[str, str]]:
     found, own = addresses(), os.getpid()
     made = {"v4": f"198.51.100.{own % 254 + 1}", "v6": f"fd00:a5::{own % 0xFFFF + 1:x}"}
     made = {family: address for family, address in made.items() if family not in found and os.geteuid() == 0}
-    for address in made.values():
+    for family, address in made.items():
+        flags = ["nodad"] if family == "v6" else []  # a tentative IPv6 address cannot be bound
         # "replace": a run that was killed may have left it behind.
-        subprocess.run([need("ip"), "addr", "replace", address, "dev", "lo", "scope", "global"], check=True)
+        subprocess.run([need("ip"), "addr", "replace", address, "dev", "lo", "scope", "global", *flags], check=True)
     yield found | made
     for address in made.values():
         subprocess.run([need("ip"), "addr", "del", address, "dev", "lo"], check=True)
