@@ -13,11 +13,14 @@ import socket
 import struct
 import subprocess
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from pathlib import Path
 from typing import Any, TypeVar
+
+from appswitch.control.paths import RunDir
+from appswitch.switch.settings.cluster import default_host_name_in
 
 from . import settings
 from .modes import Mode, Person
@@ -116,8 +119,29 @@ class Namespace:
         return ["table inet lab", "delete table inet lab"]
 
 
+default_names: set[str] = set()
+"""The names that the open hosts get without `--node-name`."""
+
+
+def namespace_with_free_name(run_dir: Path, taken: Container[str]) -> tuple[Namespace, str]:
+    """Return a new namespace, and the default name of a switch in it, which is not one of `taken`.
+
+    These hosts share a hostname, so their default names differ only in 4 hex digits, which can collide.
+    """
+    with contextlib.ExitStack() as rejected:  # kept open, or the kernel would reuse their inodes
+        while True:
+            namespace = Namespace()
+            name = default_host_name_in(os.stat(namespace.path).st_ino, RunDir(str(run_dir)))
+            if name not in taken:
+                return namespace, name
+            rejected.callback(namespace.close)
+
+
 class Host(Switch):
     """One host: a namespace and a switch whose run directory is its own; commands and programs run inside."""
+
+    mounted_run_dir: Path | None = None
+    """The run directory as the switch sees it, if the host has its own mounts."""
 
     def __init__(
         self,
@@ -128,7 +152,9 @@ class Host(Switch):
     ) -> None:
         super().__init__(mode, command, env)
         self.number = number
-        self.namespace = Namespace()
+        run_dir = self.mounted_run_dir or self.run_dir
+        self.namespace, self.default_name = namespace_with_free_name(run_dir, default_names)
+        default_names.add(self.default_name)
         self.addresses: list[str] = []
         """Its addresses on the networks that it is on, in the order of `eth0`, `eth1` …"""
         self._port: Namespace | None = None
@@ -243,6 +269,7 @@ class Host(Switch):
         except AssertionError as error:
             raise AssertionError(f"{self!r}: {error}") from None
         finally:
+            default_names.discard(self.default_name)
             self.namespace.close()
 
     # Its network.

@@ -57,6 +57,19 @@ def test_hosts_reach_each_other_unless_cut_off(hosts: Callable[..., Hosts]) -> N
     assert not {"lab0", "port1"} & {name for _, name in socket.if_nameindex()}
 
 
+def test_hosts_avoid_the_default_names_of_other_hosts(
+    hosts: Callable[..., Hosts], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    prefix = hosts(1)[0].default_name[:-4]
+    taken = {f"{prefix}{number:04x}" for number in range(0xE000)}  # 7 of 8 possible names
+    monkeypatch.setattr("support.hosts.default_names", set(taken))
+    lab = hosts(3)
+    lab.up()
+    names = {row["name"] for row in lab[0].members()}
+    assert names == {host.default_name for host in lab}
+    assert not names & taken
+
+
 @pytest.mark.parametrize("mode", MODES[:2], ids=str)
 def test_each_host_has_a_switch_of_its_own(hosts: Callable[..., Hosts], actor_on: Start, mode: Mode) -> None:
     lab = hosts(2, mode=mode)

@@ -38,6 +38,8 @@ _PTRACE_DETACH, _PTRACE_SEIZE, _PTRACE_INTERRUPT = 17, 0x4206, 0x4207
 class HostWithDisks(Host):
     """A host with its own mounts, whose switch uses root's default directories on two small disks."""
 
+    mounted_run_dir = Path(RUN_DISK, "appswitch")
+
     def __init__(self, *arguments):
         super().__init__(*arguments)
         argv = [need("unshare"), "--mount", "sh", "-c", _MOUNTS]

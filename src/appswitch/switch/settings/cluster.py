@@ -109,13 +109,20 @@ def _serf(texts: Mapping[str, str], saved: SerfSettings | None) -> SerfSettings 
 
 
 def default_host_name(run_dir: RunDir) -> str:
-    """Return the hostname and 4 hex digits, which are stable and differ for each switch of a machine."""
+    """Return the name of a host that was not given one, in this process's network namespace."""
+    return default_host_name_in(os.stat("/proc/self/ns/net").st_ino, run_dir)
+
+
+def default_host_name_in(namespace: int, run_dir: RunDir) -> str:
+    """Return the hostname and 4 hex digits, which are stable for a machine, a network namespace and a run directory.
+
+    `namespace` is the namespace's inode. One in 65,536 pairs of switches with the same hostname gets the same digits.
+    """
     try:
         with open("/etc/machine-id", encoding="ascii") as file:
             machine = file.read().strip()
     except (OSError, UnicodeDecodeError):
         machine = ""
-    namespace = os.stat("/proc/self/ns/net").st_ino
     digits = hashlib.sha256(os.fsencode(f"{machine} {namespace} {run_dir}")).hexdigest()[:4]
     short = re.sub(r"[^A-Za-z0-9-]", "-", socket.gethostname().partition(".")[0]).strip("-")[:50] or "host"
     return f"{short}-{digits}"
