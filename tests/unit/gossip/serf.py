@@ -187,8 +187,9 @@ def _packed(kind: int, fields: dict[str, object]) -> bytes:
 def ours(name: str, keys: tuple[bytes, ...], address: str = ADDRESS) -> NodeSettings:
     """A member among serf's, with the tag role=appswitch; patient, for the machine may be busy with other things.
 
-    Ours compare what they know by digests; serf must not notice.
+    Ours compare what they know by digests; serf must not notice. They repeat each broadcast often: gossip picks its
+    recipients at random, and nothing delivers a query of Serf's later to a member that it has missed.
     """
     meta = tags.pack({"role": "appswitch", "of": name} | sync_messages.TAG)
-    timings = replace(LOCAL, suspicion_mult=12)
+    timings = replace(LOCAL, suspicion_mult=12, retransmit_mult=24)
     return settings(name, address, label="", keys=keys, versions=VERSIONS, meta=meta, timings=timings)
