@@ -25,6 +25,7 @@ from appswitch.linux import libc
 from appswitch.linux.arch import NR
 from appswitch.linux.process import forked, pidfd, rights
 from appswitch.linux.syscalls import io_uring
+from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving import rings
 from appswitch.trap.events import Events
 
@@ -62,10 +63,19 @@ class Creator:
     """The process that creates one ring. `on_answer` is called when `answer` is set, and `on_exit` at its end."""
 
     def __init__(
-        self, events: Events, request: RingRequest, on_answer: Callable[[], None], on_exit: Callable[[], None]
+        self,
+        events: Events,
+        call_id: int,
+        request: RingRequest,
+        on_answer: Callable[[], None],
+        on_exit: Callable[[], None],
     ) -> None:
         """Start the process. Raises OSError."""
+        #: The call that asked first. A repetition has another id.
+        self.call_id = call_id
         self.request = request
+        #: The number at which the ring was installed in a call whose answer was lost, or -1.
+        self.stray = -1
         self.answer: Answer | None = None
         self.is_released = False
         self._events, self._on_answer, self._on_exit = events, on_answer, on_exit
@@ -123,19 +133,23 @@ class RingCreators:
     def __init__(self, events: Events) -> None:
         self._events = events
         self._count = 0
+        #: Whether a call has ever been repeated, which means that a signal or a ring's completion has interrupted it.
+        self.was_interrupted = False
         #: The latest creator of each thread, until it is reaped.
         self._by_thread: dict[int, Creator] = {}
         #: The function that repeats each waiting thread's call.
         self._waiting: dict[int, Callable[[], None]] = {}
 
-    def answered(self, tid: int, request: RingRequest) -> Creator | None:
+    def answered(self, call: Call, request: RingRequest) -> Creator | None:
         """Return the thread's creator if it has answered this request. Start one if need be. Raises OSError."""
+        tid = call.tid
         if creator := self._running(tid):
+            self.was_interrupted |= creator.call_id != call.id
             if creator.request == request:
                 return None if creator.answer is None else creator
             creator.release()
         if self._count < MAX_CREATORS:
-            self._by_thread[tid] = Creator(self._events, request, partial(self._wake, tid), self._on_exit)
+            self._by_thread[tid] = Creator(self._events, call.id, request, partial(self._wake, tid), self._on_exit)
             self._count += 1
         return None
 

@@ -4,7 +4,7 @@ import json
 import os
 import signal
 import time
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import pytest
@@ -158,6 +158,58 @@ def test_rings_survive_the_switchs_restarts(switch, actor_file, python):
         assert OPTION in switch.cli("inspect", "denied")
     program.close()
     denied.close()
+
+
+@contextmanager
+def starved(pid):
+    """Let a process run only while this thread, which moves to the same CPU, does not."""
+    allowed = os.sched_getaffinity(0)
+    os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
+    os.sched_setaffinity(pid, {min(allowed)})
+    os.sched_setaffinity(0, {min(allowed)})
+    try:
+        yield
+    finally:
+        os.sched_setaffinity(0, allowed)
+        os.sched_setaffinity(pid, allowed)
+        os.sched_setscheduler(pid, os.SCHED_OTHER, os.sched_param(0))
+
+
+def is_installing(pid):
+    """Return whether a worker waits in SECCOMP_IOCTL_NOTIF_ADDFD for a program to take a descriptor."""
+    return procfs.read_text(f"/proc/{pid}/syscall").split()[2:3] == ["0x40182103"]
+
+
+def kill_while_installing(pids):
+    """Kill the worker that next installs a descriptor. Return whether one did within a second."""
+    deadline = time.monotonic() + 1
+    while time.monotonic() < deadline:
+        for pid in pids:
+            if is_installing(pid):
+                os.kill(pid, signal.SIGKILL)
+                recovered = time.monotonic() + 0.4
+                while time.monotonic() < recovered:
+                    pass  # keep the program from running while the worker dies, and its successor looks for open calls
+                return True
+    return False
+
+
+@pytest.mark.extended
+def test_a_worker_that_is_killed_while_it_installs_a_ring_fails_no_call(switch, actor_file, python):
+    program = with_rings(start_actor(switch, actor_file.parent, python, options=[OPTION]))
+    pid = program("os.getpid()")
+
+    def kill_during_a_call():
+        pids = workers(switch)
+        with starved(pid):
+            program.begin("Ring().close()")
+            was_killed = kill_while_installing(pids)
+        program.end()
+        return was_killed
+
+    wait_until(kill_during_a_call, lambda: "a worker that installs a ring")
+    assert program("read_file(), count_rings()") in (["hello", 0], ["hello", 1])
+    program.close()
 
 
 @pytest.mark.security

@@ -3,6 +3,10 @@
 A ring is restricted before the program gets it (`trap/ring_creators.py`), and the kernel lets nobody change that. Its
 operations run with the files, memory and credentials of the thread that submits them. A forbidden one completes with
 EACCES. A ring stays valid without the worker, so there is no state to recover.
+
+A ring is installed first, and the answer follows. If the worker is killed in between, the repeated call gets a new
+ring, and the first one stays open. Doing both in one step would be worse: the kernel would answer with descriptor 0.
+But only one step is safe against signals, so it is used once a signal has interrupted one of a program's setups.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from appswitch.linux.syscalls import io_uring
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving import rings
 from appswitch.trap.answering.new_descriptors import CANCELLED
-from appswitch.trap.options import KERNEL
+from appswitch.trap.options import KERNEL, PTRACE
 from appswitch.trap.program import Failure, TrappedProgram, as_int
 from appswitch.trap.ring_creators import Creator, RingCreators, RingRequest
 from appswitch.trap.worker import Worker
@@ -45,21 +49,22 @@ def setup(worker: Worker, program: TrappedProgram, call: Call) -> None:
     inputs = io_uring.inputs_of(io_uring.with_flags(params, flags))
     request = RingRequest(call.a0 & _UNSIGNED, inputs, _operations(program), caller)
     creators = worker.ring_creators.setdefault(program.number, RingCreators(worker.events))
-    if (creator := creators.answered(call.tid, request)) is None:
+    if (creator := creators.answered(call, request)) is None:
         waiting = worker.pending.park(program, call)
         creators.wait(call.tid, partial(waiting.resume, partial(worker.handle, setup, program, call)))
         return
+    in_one_step = creators.was_interrupted or program.options.generator == PTRACE  # a tracer outlives the worker
     try:
-        _hand_over(program, call, creator, requested)
+        _hand_over(program, call, creator, requested, in_one_step=in_one_step)
     except OSError as error:
         if error.errno in CANCELLED:
             return  # the ring is kept for the call's repetition
         program.answer(call, error.errno or errno.ENOMEM)
-    creator.release()
+        creator.release()
 
 
-def _hand_over(program: TrappedProgram, call: Call, creator: Creator, requested_flags: int) -> None:
-    """Answer with the creator's ring. Raises OSError if it has none, or if the caller cannot take it."""
+def _hand_over(program: TrappedProgram, call: Call, creator: Creator, requested: int, *, in_one_step: bool) -> None:
+    """Answer with the creator's ring, then release it. Raises OSError if it has none, or the call cannot take it."""
     assert creator.answer is not None
     if code := creator.answer.error:
         raise OSError(code, os.strerror(code))
@@ -68,8 +73,31 @@ def _hand_over(program: TrappedProgram, call: Call, creator: Creator, requested_
     except OSError:  # the creator was killed, or we have no free descriptor
         raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM)) from None
     with libc.closing_fd(ring):
-        program.write(call, call.a1, io_uring.with_flags(creator.answer.params, requested_flags))
-        program.generator.hand_over(call, ring, True)
+        program.write(call, call.a1, io_uring.with_flags(creator.answer.params, requested))
+        if not in_one_step:
+            number = program.generator.install(call, ring, True)
+            program.reply(call, number, partial(_on_answered, creator, number))
+            return
+        stray = creator.stray if _has_ring(call.tid, creator.stray, ring) else -1
+        program.generator.hand_over(call, ring, True, stray)
+    creator.release()
+
+
+def _on_answered(creator: Creator, number: int, is_delivered: bool) -> None:
+    """Release the creator, or keep its ring and that ring's number for the repetition of an interrupted call."""
+    if is_delivered:
+        creator.release()
+    else:
+        creator.stray = number
+
+
+def _has_ring(tid: int, number: int, ring: int) -> bool:
+    """Return whether a thread's descriptor is still a copy of our `ring`."""
+    path = f"/proc/{tid}/fd/{number}"
+    try:
+        return os.readlink(path) == closing.RING_LINK and os.path.samestat(os.stat(path), os.fstat(ring))
+    except OSError:
+        return False
 
 
 def probe(worker: Worker, program: TrappedProgram, call: Call) -> None:

@@ -107,7 +107,8 @@ class Recovery:
         for fd, data in undelivered:
             events.guard(handover.resume, worker, self._arrivals, self._extensions, fd, data)
         new_descriptors.recover(worker, program)
-        open_calls.restart(events, worker.pending.left_over(worker.pending_installs.left_over_threads()))
+        unanswered = worker.pending.left_over(worker.pending_installs.left_over_threads())
+        open_calls.restart_when_blocked(events, unanswered)
         if program.generator.has_unanswered():
             # The previous worker died before it could record this call's thread.
             open_calls.restart(events, program.threads())

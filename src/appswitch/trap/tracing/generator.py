@@ -107,7 +107,7 @@ class TracingGenerator:
 
     def install(self, call: Call, ours: int, cloexec: bool) -> int:
         number = self._inner.install(call, ours, cloexec)
-        if (entry := self._lookup(call)) is not None:
+        if call.nr != NR.io_uring_setup and (entry := self._lookup(call)) is not None:
             entry.accepted = self._worker.ends.get(cookie_of(view(ours)))
         return number
 
