@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux.process import procfs
+from appswitch.linux.process import closing, procfs
 from appswitch.trap import ring_creators
 from support.program import wait_until
 from support.released import Versions, use
@@ -162,17 +162,22 @@ def test_rings_survive_the_switchs_restarts(switch, actor_file, python):
 
 @contextmanager
 def starved(pid):
-    """Let a process run only while this thread, which moves to the same CPU, does not."""
-    allowed = os.sched_getaffinity(0)
+    """Let a process run only while this thread, which moves to the same CPU, does not. Yield what ends that early."""
+    own, allowed = os.sched_getaffinity(0), os.sched_getaffinity(pid)
+
+    def resume():
+        os.sched_setaffinity(pid, allowed - {min(allowed)} or allowed)
+        os.sched_setscheduler(pid, os.SCHED_OTHER, os.sched_param(0))
+
     os.sched_setscheduler(pid, os.SCHED_IDLE, os.sched_param(0))
     os.sched_setaffinity(pid, {min(allowed)})
     os.sched_setaffinity(0, {min(allowed)})
     try:
-        yield
+        yield resume
     finally:
-        os.sched_setaffinity(0, allowed)
+        os.sched_setaffinity(0, own)
+        resume()
         os.sched_setaffinity(pid, allowed)
-        os.sched_setscheduler(pid, os.SCHED_OTHER, os.sched_param(0))
 
 
 def is_installing(pid):
@@ -180,18 +185,13 @@ def is_installing(pid):
     return procfs.read_text(f"/proc/{pid}/syscall").split()[2:3] == ["0x40182103"]
 
 
-def kill_while_installing(pids):
-    """Kill the worker that next installs a descriptor. Return whether one did within a second."""
-    deadline = time.monotonic() + 1
+def spin_until(condition, seconds=1.0):
+    """Return the condition's first true value, or None after a timeout. Sleeping would let a starved process run."""
+    deadline = time.monotonic() + seconds
     while time.monotonic() < deadline:
-        for pid in pids:
-            if is_installing(pid):
-                os.kill(pid, signal.SIGKILL)
-                recovered = time.monotonic() + 0.4
-                while time.monotonic() < recovered:
-                    pass  # keep the program from running while the worker dies, and its successor looks for open calls
-                return True
-    return False
+        if value := condition():
+            return value
+    return None
 
 
 @pytest.mark.extended
@@ -203,12 +203,40 @@ def test_a_worker_that_is_killed_while_it_installs_a_ring_fails_no_call(switch, 
         pids = workers(switch)
         with starved(pid):
             program.begin("Ring().close()")
-            was_killed = kill_while_installing(pids)
+            if worker := spin_until(lambda: next(filter(is_installing, pids), None)):
+                os.kill(worker, signal.SIGKILL)
+                spin_until(lambda: False, 0.4)  # meanwhile its successor looks for open calls
         program.end()
-        return was_killed
+        return worker
 
     wait_until(kill_during_a_call, lambda: "a worker that installs a ring")
     assert program("read_file(), count_rings()") in (["hello", 0], ["hello", 1])
+    program.close()
+
+
+@pytest.mark.extended
+def test_a_signal_between_installation_and_answer_leaks_no_ring(switch, actor_file, python):
+    program = with_rings(start_actor(switch, actor_file.parent, python, options=[OPTION]))
+    program("import signal; signal.signal(signal.SIGUSR1, lambda *_: None); signal.siginterrupt(signal.SIGUSR1, False)")
+    pid, pids = program("os.getpid()"), workers(switch)
+
+    def has_ring():
+        return closing.RING_LINK in procfs.links(pid).values()
+
+    def signal_before_the_answer():
+        with starved(pid) as resume:
+            program.begin("Ring().close()")
+            if worker := spin_until(lambda: next(filter(is_installing, pids), None)):
+                with starved(worker):
+                    resume()
+                    if was_in_time := spin_until(has_ring):
+                        os.kill(pid, signal.SIGUSR1)
+                        spin_until(lambda: int(procfs.status(pid)["ShdPnd"], 16) == 0)
+        program.end()
+        return worker and was_in_time
+
+    wait_until(signal_before_the_answer, lambda: "a signal before the answer")
+    assert program("count_rings()") == 0
     program.close()
 
 
