@@ -354,10 +354,10 @@ def _what_it_is(pid: int) -> str:
 def pids_with_environment(entry: str) -> list[int]:
     """All processes that have this entry in their environment."""
     found = []
-    for environ in Path("/proc").glob("[0-9]*/environ"):
+    for process in Path("/proc").glob("[0-9]*"):  # a longer pattern raises ProcessLookupError if a process exits
         try:
-            if entry.encode() in environ.read_bytes().split(b"\0"):
-                found.append(int(environ.parent.name))
+            if entry.encode() in (process / "environ").read_bytes().split(b"\0"):
+                found.append(int(process.name))
         except OSError:
             pass
     return found
