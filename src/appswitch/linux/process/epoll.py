@@ -63,7 +63,7 @@ def is_epoll(tid: int, number: int) -> bool:
 
 
 def is_same(first: tuple[int, int], second: tuple[int, int]) -> bool:
-    """Return whether two descriptors, each given as a thread and a number, refer to one epoll (kcmp(2))."""
+    """Return whether two descriptors, each given as a thread and a number, refer to one open file (kcmp(2))."""
     return bool(libc.syscall(NR.kcmp, first[0], second[0], _KCMP_FILE, first[1], second[1]) == 0)
 
 

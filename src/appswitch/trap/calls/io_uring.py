@@ -18,7 +18,7 @@ from functools import partial
 from appswitch.channel import messages
 from appswitch.launch.io_uring_filter import REGISTERED_RING
 from appswitch.linux import libc
-from appswitch.linux.process import closing, rights
+from appswitch.linux.process import closing, epoll, rights
 from appswitch.linux.syscalls import io_uring
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving import rings
@@ -78,8 +78,9 @@ def _hand_over(program: TrappedProgram, call: Call, creator: Creator, requested:
             number = program.generator.install(call, ring, True)
             program.reply(call, number, partial(_on_answered, creator, number))
             return
-        stray = creator.stray if _has_ring(call.tid, creator.stray, ring) else -1
-        program.generator.hand_over(call, ring, True, stray)
+        # The program may have reused the number. Unlike stat(), kcmp() cannot wait for a file that it has put there.
+        has_stray = creator.stray >= 0 and epoll.is_same((os.getpid(), ring), (call.tid, creator.stray))
+        program.generator.hand_over(call, ring, True, creator.stray if has_stray else -1)
     creator.release()
 
 
@@ -89,15 +90,6 @@ def _on_answered(creator: Creator, number: int, is_delivered: bool) -> None:
         creator.release()
     else:
         creator.stray = number
-
-
-def _has_ring(tid: int, number: int, ring: int) -> bool:
-    """Return whether a thread's descriptor is still a copy of our `ring`."""
-    path = f"/proc/{tid}/fd/{number}"
-    try:
-        return os.readlink(path) == closing.RING_LINK and os.path.samestat(os.stat(path), os.fstat(ring))
-    except OSError:
-        return False
 
 
 def probe(worker: Worker, program: TrappedProgram, call: Call) -> None:
