@@ -26,6 +26,7 @@ Files that outlive a switch:
     labels from an image     0.5.0   LABELS_FILE         features/containers/engines/saved_labels.py
     a profile's home's name  0.6.0                       model/options/profile.py
     the links of a home      0.6.0                       features/sandbox/launch/lasting_home.py
+    browser.json             0.9.0                       features/apps/browse/profiles.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
@@ -69,6 +70,8 @@ Between the processes of one host:
     notices for a runner     0.4.0                       channel/notices.py
     a command and its runner 0.3.0                       features/apps/runner/server.py
     a sandbox and its runner 0.5.0                       features/apps/runner/sandbox_requests.py
+    a command and a window   0.9.0                       features/apps/browse/proxy.py
+    its proxy and dialer     0.9.0                       features/apps/browse/dialer.py
     a forwarder's job        0.7.0                       features/forward/job.py
     its health reports       0.7.0                       model/options/health.py
     container runtime        0.2.0   CONTAINER_RUNTIME   features/containers/runtime/operations.py

@@ -14,9 +14,7 @@ from contextlib import suppress
 
 from appswitch.control import paths
 from appswitch.control.paths import RunDir
-
-#: The name of a folder that has a symbolic link to each recorded state home.
-_LINKS = "state-homes"
+from appswitch.model.sandbox.user_folders import STATE_LINKS
 
 
 def known(environ: Mapping[str, str], run_dirs: Iterable[RunDir]) -> list[str]:
@@ -41,8 +39,8 @@ def record(home: str, run_dir: RunDir, *, permanently: bool) -> None:
                     os.unlink(link)
         with suppress(OSError):
             os.makedirs(folder, 0o700, exist_ok=True)
-            os.makedirs(f"{folder}/{_LINKS}", 0o700, exist_ok=True)
-            os.symlink(home, f"{folder}/{_LINKS}/{name}")
+            os.makedirs(f"{folder}/{STATE_LINKS}", 0o700, exist_ok=True)
+            os.symlink(home, f"{folder}/{STATE_LINKS}/{name}")
 
 
 def _of_account() -> list[str]:
@@ -57,7 +55,7 @@ def _of_account() -> list[str]:
 def _recorded_in(folder: str) -> dict[str, str]:
     """Map the links that this user has made in a folder to their targets."""
     found = {}
-    with suppress(OSError), os.scandir(f"{folder}/{_LINKS}") as entries:
+    with suppress(OSError), os.scandir(f"{folder}/{STATE_LINKS}") as entries:
         for entry in entries:
             with suppress(OSError):
                 if entry.stat(follow_symlinks=False).st_uid == os.geteuid():

@@ -26,11 +26,14 @@ def request(host: str, port: int, user: str, password: str) -> bytes:
     if not domains.is_name(host):
         pack(host)
     target = authority(host, port)
-    lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}"]
-    if user:
-        credentials = _unquote(user) + b":" + password.encode(errors="replace")
-        lines.append(f"Proxy-Authorization: Basic {binascii.b2a_base64(credentials, newline=False).decode()}")
+    lines = [f"CONNECT {target} HTTP/1.1", f"Host: {target}", *authorization(user, password)]
     return "\r\n".join([*lines, "", ""]).encode()
+
+
+def authorization(user: str, password: str) -> list[str]:
+    """Return the header that logs a user in at a proxy, or no header for the user ""."""
+    credentials = _unquote(user) + b":" + password.encode(errors="replace")
+    return [f"Proxy-Authorization: Basic {binascii.b2a_base64(credentials, newline=False).decode()}"] if user else []
 
 
 def _unquote(text: str) -> bytes:

@@ -100,6 +100,25 @@ def fork(
     os._exit(code)
 
 
+def spawn_daemon(
+    name: str, body: Callable[[], object], keep: Iterable[int], log_fd: int, detach: Callable[[], None]
+) -> None:
+    """Like `fork`, but by a double fork into a new session, with `log_fd` as standard error. Raises OSError."""
+    kept = [*keep, log_fd]
+
+    def leave_session() -> None:
+        os.setsid()
+        os.chdir("/")
+        with open(os.devnull, "r+b") as null:
+            for source, target in ((null.fileno(), 0), (null.fileno(), 1), (log_fd, 2)):
+                os.dup2(source, target)
+        fork(name, body, kept, lambda: None)
+
+    intermediate_pid = fork(name, leave_session, kept, detach)
+    with suppress(ChildProcessError):  # the caller ignores SIGCHLD
+        os.waitpid(intermediate_pid, 0)
+
+
 def fork_failure(error: OSError) -> str:
     """Describe an error of `fork` for `appswitch status`."""
     return f"no process can be created ({error.strerror}): raise the switch's limits of processes and open files"

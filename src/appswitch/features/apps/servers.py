@@ -35,6 +35,11 @@ def web_ports(part: Part, ports: Iterable[int]) -> list[int]:
     return [port for port in ports if str(port) == own or (port < FIRST_EPHEMERAL_PORT and port not in excluded)]
 
 
+def may_serve_pages(port: int) -> bool:
+    """Return whether a port of which nothing else is known may be meant for a browser."""
+    return port < FIRST_EPHEMERAL_PORT and port not in _DATABASE_PORTS | _OTHER_PORTS
+
+
 def wrong_url_warning(part: Part, opened: Iterable[int]) -> str | None:
     """Return a warning if `web` listens elsewhere than APPSWITCH_URL says, and a variable or its command uses that."""
     url, ports = part.env.get(URL_VARIABLE, ""), list(opened)

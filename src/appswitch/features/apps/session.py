@@ -47,6 +47,7 @@ class Session:
         self.is_removing = False  # a part that was removed from the file is still stopping
         self.can_reconnect = False  # released runners cannot
         self.expands_hostnames = False  # runners up to 0.7.0 do not
+        self.starts_dialers = False  # runners up to 0.8.0 do not
         self.can_roll = False  # runners up to 0.5.0 replace all instances at once
         self.deploy = DeployStatus()
         self.sandbox_digest = ""
@@ -131,6 +132,7 @@ class Session:
             self.is_removing = event.get("removing", False)
             self.can_reconnect = event.get("reconnect", False)
             self.expands_hostnames = event.get("hostnames", False)
+            self.starts_dialers = event.get("dialers", False)
             self.can_roll = "deploy" in event
             self.deploy = DeployStatus.from_json(event.get("deploy", {}))
             self.sandbox_digest = event.get("sandbox", "")

@@ -211,8 +211,12 @@ def prune(run_dir: RunDir, home: str) -> None:
             os.close(lock)
 
 
+def machine_id() -> str:
+    """Return a text that differs between hosts that share a home."""
+    return procfs.read_text("/etc/machine-id").strip() or socket.gethostname()
+
+
 def _base_dir(run_dir: RunDir, home: str) -> Path:
     """Return a directory unique to the host and switch: hosts may share a home, and a user may run several switches."""
-    machine = procfs.read_text("/etc/machine-id").strip() or socket.gethostname()
-    switch = hashlib.sha256(os.fsencode(f"{machine} {os.geteuid()} {os.path.realpath(run_dir.path)}")).hexdigest()
-    return Path(home, "apps", switch[:12])
+    switch = f"{machine_id()} {os.geteuid()} {os.path.realpath(run_dir.path)}"
+    return Path(home, "apps", hashlib.sha256(os.fsencode(switch)).hexdigest()[:12])

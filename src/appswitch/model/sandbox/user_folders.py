@@ -1,4 +1,4 @@
-"""Names the folders in which AppSwitch keeps a user's profiles, and the homes of their sandboxes."""
+"""Names the folders in which AppSwitch keeps a user's profiles, their sandboxes' homes, and their browser profiles."""
 
 from __future__ import annotations
 
@@ -7,6 +7,33 @@ from appswitch.model.sandbox.home import XDG_FOLDERS
 TYPE_CHECKING = False  # `typing` and `collections` are slow to import
 if TYPE_CHECKING:
     from collections.abc import Mapping
+
+#: The name of a folder that has a symbolic link to each recorded state home (`control/state_homes.py`).
+STATE_LINKS = "state-homes"
+#: The folder of a state home that has the browser profiles of `appswitch app browse`.
+BROWSERS = "browsers"
+#: The kinds of browsers.
+CHROMIUM, FIREFOX = "chromium", "firefox"
+
+
+def browser_kind(name: str) -> str | None:
+    """Return the kind of browser that the name of a program or a package implies, or None."""
+    lower = name.lower()
+    return FIREFOX if "firefox" in lower else CHROMIUM if "chrom" in lower else None
+
+
+def snap_profiles(name: str) -> str:
+    """Return the folder for a snap's browser profiles, relative to the home. It can write nowhere else."""
+    return f"snap/{name}/common/appswitch"
+
+
+def flatpak_profiles(name: str) -> str:
+    """Return the folder for a Flatpak's browser profiles, relative to the home."""
+    return f".var/app/{name}/appswitch"
+
+
+#: Patterns for those folders of all packages.
+PACKAGE_PROFILES = (snap_profiles("*"), flatpak_profiles("*"))
 
 
 class UserFolders:

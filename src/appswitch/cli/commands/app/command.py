@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.commands.app import attach, focus, hosts, inside, sandbox, start, stop, units, view
+from appswitch.cli.commands.app import attach, browse, focus, hosts, inside, sandbox, start, stop, units, view
 from appswitch.cli.commands.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, Values
@@ -81,7 +81,7 @@ _PRUNE = Subcommand(
     "",
     "stop the copies whose folder is gone",
     stop.prune,
-    "Stop all your copies whose folder was removed or moved, and delete the logs of those whose file is gone.",
+    "Stop all your copies whose folder was removed or moved, and delete their logs and browser profiles.",
     (_STOP_TIMEOUT,),
     examples=("",),
     details="`appswitch app ps --all` marks these copies with (gone).",
@@ -155,6 +155,18 @@ _FOCUS = Subcommand(
     (Option("--no-forward", "", "only for the ports of `open` and `expose`; ends an earlier forwarding"), OUTPUT),
     examples=("", "review.shop"),
     details="JSON: [{app, port, name, problem}].",
+)
+_BROWSE = Subcommand(
+    "browse",
+    "[URL]",
+    "open a browser window whose localhost is this copy's",
+    browse.browse,
+    "Open a URL, a port or a path in a browser window whose localhost is this copy's. The default is the copy's page.",
+    (browse.PROXY_ONLY, browse.ANY_USER),
+    examples=("", "http://localhost:3000/login", "/admin", "--proxy-only"),
+    details="""
+The window reaches exactly what `app run` reaches, and keeps its cookies in a profile for this copy. $BROWSER chooses
+Chromium, Chrome or Firefox. The command returns when the window is open. It does not work under AppSwitch.""",
 )
 _RUN = Subcommand(
     "run",
@@ -235,6 +247,7 @@ COMMAND = ParentCommand(
         _LOGS,
         _ATTACH,
         _PS,
+        _BROWSE,
         _FOCUS,
         _RUN,
         _EXEC,
@@ -254,6 +267,7 @@ A file looks like this (docs/reference/app-file.md):
     open = 5173        # http://shop.localhost:5173""",
     hints={
         "start": "up",
+        "open": "browse",
         "stop": "down",
         "status": "ps",
         "ls": "ps",

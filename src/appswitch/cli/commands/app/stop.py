@@ -11,8 +11,8 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
+from appswitch.cli.commands.app import browse, hosts, switches
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import hosts, switches
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
@@ -70,14 +70,14 @@ def idle_message(record: CopyRecord, keys: Sequence[str] | None) -> str | None:
 
 
 def prune(values: Values, _: list[str]) -> int:
-    """Stop the copies whose folder is gone, and remove the logs of those whose file is gone."""
+    """Stop the copies whose folder is gone, and remove their browser profiles, and the logs of those without a file."""
     timeout = _given_timeout(values)
     copies = _all_copies(values, "prune")
     gone = [(copy, each) for copy, each in copies if discovery.is_folder_gone(each, discovery.origin_of(copy, each))]
     exit_code = _stop_all(gone, timeout, "no running copy has lost its folder")
     for run_dir, home in {(copy.run_dir, copy.home) for copy, _ in app_copy.known_copies(values)}:
         state.prune(run_dir, home)
-    return exit_code
+    return max(exit_code, browse.prune(values))
 
 
 def _all_copies(values: Values, subject: str) -> list[Copy]:

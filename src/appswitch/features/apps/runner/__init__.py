@@ -11,4 +11,6 @@ output into lines for the log, and `warnings.py` finds what the user should be t
 
 `deploy.py` replaces running instances: `updates.py` decides which, and `deploy_order.py` when. `turns.py` lets one
 command at a time do that.
+
+Besides the parts, it runs the programs of `markers.py` for other hosts, and those of `dialers.py` for browser windows.
 """

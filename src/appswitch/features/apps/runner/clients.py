@@ -47,6 +47,7 @@ class CommandConnection:
         self.detaches = False  # the application stays up if the command is cut off while it holds it
         self.answered = 0  # the number of its completed requests
         self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
+        self.received_fds: list[int] = []  # those of the request that is being handled, which are closed afterwards
         sock.setblocking(False)
         loop.watch(sock.fileno(), select.EPOLLIN, self._on_ready)
 
@@ -104,13 +105,20 @@ class CommandConnection:
             return
         try:
             for count, (message, fds) in enumerate(iter(self._incoming.take, None), 1):
-                for fd in fds:
-                    os.close(fd)
-                if self._is_sandboxed and (count > _MAX_SANDBOX_REQUESTS or len(self._backlog) > _MAX_BACKLOG):
-                    raise wire.MalformedMessage("the command does not await its answers")
-                self._on_request(self, message)
+                self._handle(message, fds, count)
         except wire.MalformedMessage:
             self._close()
+
+    def _handle(self, message: wire.Message, fds: list[int], count: int) -> None:
+        """Pass on the request that is the `count`th of one read. Raises MalformedMessage."""
+        self.received_fds = fds
+        try:
+            if self._is_sandboxed and (count > _MAX_SANDBOX_REQUESTS or len(self._backlog) > _MAX_BACKLOG):
+                raise wire.MalformedMessage("the command does not await its answers")
+            self._on_request(self, message)
+        finally:
+            while fds:
+                os.close(fds.pop())
 
     def _write(self) -> None:
         del self._backlog[: self.sock.send(self._backlog, socket.MSG_NOSIGNAL)]

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import select
-import subprocess
 import termios
 import time
 import tty
@@ -43,8 +42,8 @@ class PartProcess:
     """A started `appswitch` command with these `arguments`. The constructor raises OSError if it cannot be started.
 
     `exit_code` is set when the process exits, and is negative for a signal. Output goes to a pseudo-terminal, because
-    programs buffer it otherwise. With `open_stdin`, stdin stays open: file watchers such as esbuild's exit at EOF.
-    It is a pipe, so that programs neither ask questions that nobody may see, nor change the user's terminal.
+    programs buffer it otherwise. `stdin` is as for Popen. A server's is an open pipe: file watchers such as esbuild's
+    exit at EOF, and with a terminal, programs would ask questions that nobody may see.
     `on_change` is called when the process exits, and when it reaches a debugger's prompt.
     """
 
@@ -55,7 +54,7 @@ class PartProcess:
         folder: str,
         env: Mapping[str, str],
         *,
-        open_stdin: bool,
+        stdin: int,
         on_lines: Callable[[list[str]], None],
         on_change: Callable[[], None],
     ) -> None:
@@ -65,7 +64,6 @@ class PartProcess:
             self._output_fd, writer = _open_terminal()
             undo.callback(os.close, self._output_fd)
             with open(writer, "wb") as output:
-                stdin = subprocess.PIPE if open_stdin else subprocess.DEVNULL
                 self._popen = command.start(arguments, folder, {"TERM": _DEFAULT_TERM, **env}, stdin, output)
             undo.callback(self._popen.wait)
             undo.callback(self._popen.kill)

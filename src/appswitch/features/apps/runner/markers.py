@@ -7,6 +7,7 @@ A *part* is one entry of app.toml. `copy_digest` identifies the running applicat
 
 from __future__ import annotations
 
+import subprocess
 import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
@@ -65,7 +66,7 @@ class Markers:
         arguments = run_arguments(self._run_dir, [*identity_options(name, self._copy_digest), MANAGED_OPTION], _COMMAND)
         try:
             self.running[name] = PartProcess(
-                self._loop, arguments, "/", env, open_stdin=True, on_lines=warn, on_change=self._on_exit
+                self._loop, arguments, "/", env, stdin=subprocess.PIPE, on_lines=warn, on_change=self._on_exit
             )
         except OSError as error:
             self._failed.add(name)

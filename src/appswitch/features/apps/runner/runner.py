@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import resource
+import subprocess
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -27,6 +28,7 @@ from appswitch.features.apps.process_tree import STEP_INTERVAL
 from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.runner import daemons, dependencies, exits, notices, polling, warnings
 from appswitch.features.apps.runner.deploy import Deploy
+from appswitch.features.apps.runner.dialers import Dialers
 from appswitch.features.apps.runner.instance import PartInstance, PartProcess
 from appswitch.features.apps.runner.markers import Markers
 from appswitch.features.apps.runner.stopper import Stopper, StopRequest
@@ -60,6 +62,7 @@ class Runner:
         self.stopper = Stopper(run_dir, plan.digest, self._report)
         self.deploy = Deploy(plan, self._instances, self.stopper, self._report)
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
+        self._dialers = Dialers(loop, run_dir, self.stopper, self._report_for_browser, self._mark_dirty)
         self._observation = Observation()
         #: The keys of the steps that were seen to finish. They stay finished after `down`, on any host.
         self._finished_steps: set[str] = set()
@@ -78,6 +81,8 @@ class Runner:
 
     def apply(self, request: DeployRequest) -> None:
         """Adopt a request's plan, start its parts, and begin to replace the instances that are outdated."""
+        if (request.plan.options, request.plan.sandbox) != (self.plan.options, self.plan.sandbox):
+            self._dialers.stop()
         self.plan = request.plan
         self._finished_steps &= self.plan.parts.keys()
         self._warned = set()
@@ -116,6 +121,7 @@ class Runner:
     def reconnect(self) -> None:
         """Restart the running parts under the switch that has replaced theirs."""
         notices.watch(self._loop, self._run_dir, self.plan.digest, self._on_notice, self._on_listener_report)
+        self._dialers.stop()
         self.apply(self.restart_request({instance.part.key for instance in self.all_instances() if instance.child}))
 
     def stop(self, keys: Collection[str] | None, timeout: float | None) -> None:
@@ -148,8 +154,17 @@ class Runner:
             self._input_receiver = instance
             self._report(instance.part.key, instance.name, "gets what you type")
 
+    def start_dialer(self, proxy_fd: int, shell: Mapping[str, str]) -> None:
+        """Start the program that connects for a browser's proxy, unless its `run` would have to start a switch."""
+        self._observe()
+        if self._is_switch_down:
+            self._dialers.report(["its connections fail, because the switch is down: run `appswitch up`"])
+        else:
+            self._dialers.start(self.plan, proxy_fd, shell)
+
     def finish(self) -> None:
-        """Stop the markers and wait for them. Call this after all parts have stopped."""
+        """Stop the dialers and the markers, and wait for them. Call this after all parts have stopped."""
+        self._dialers.stop()
         self._markers.update({}, {})
         while self.stopper.stops:
             self.stopper.step({})
@@ -189,6 +204,7 @@ class Runner:
             self._observe()
         for instance, names in ended.items():
             self._after_exit(instance, names)
+        self._dialers.remove_exited()
         self._advance_deploy()
         self.stopper.step(self.plan.graph)
         self._start_due()
@@ -449,7 +465,7 @@ class Runner:
                 run_arguments(self._run_dir, launch.options, part.command),
                 launch.folder,
                 launch.env,
-                open_stdin=part.kind != ONCE,
+                stdin=subprocess.DEVNULL if part.kind == ONCE else subprocess.PIPE,
                 on_lines=partial(self._on_lines, instance),
                 on_change=self._mark_dirty,
             )
@@ -565,7 +581,14 @@ class Runner:
     def _report(self, key: str, name: str, text: str) -> None:
         self._log(key, [LogLine(time.time(), name, text, is_note=True)])
 
+    def _report_for_browser(self, text: str) -> None:
+        """Log a message about the copy's window. It has no log of its own, so the first part's gets it."""
+        for key in list(self._instances)[:1]:
+            self._report(key, "browser", text)
+
     def _on_notice(self, pid: int, text: str) -> None:
+        if self._dialers.has(pid):
+            self._dialers.report([text])
         for instance in self.all_instances():
             if instance.child and instance.child.pid == pid:
                 instance.notices = [*instance.notices, text][-_MAX_HINTS:]

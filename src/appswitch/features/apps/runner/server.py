@@ -12,6 +12,7 @@ The application stops when no command *holds* it any more. Requests are messages
     input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
     allow    {targets, entries, remove}; in a sandbox, changes the allow lists with which these parts restart
     reconnect   restarts the running parts, because a new switch has replaced theirs
+    dialer   {digest, env} with a descriptor; starts a dialer for that socket of a browser's proxy (`dialers.py`)
     watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
 `watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
@@ -64,18 +65,8 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
             pinning.pin(contents.RUN_MODULES)
             _Server(state, plan, listener, runner_end).run()
 
-        def detach() -> None:
-            os.setsid()
-            os.chdir("/")
-            with open(os.devnull, "r+b") as null:
-                for source, target in ((null, 0), (null, 1), (log, 2)):
-                    os.dup2(source.fileno(), target)
-            processes.fork(app_tags.RUNNER, serve, inherited_fds, lambda: None)
-
-        inherited_fds = [lock, listener.fileno(), runner_end.fileno(), log.fileno()]
-        intermediate_pid = processes.fork(app_tags.RUNNER, detach, inherited_fds, client_end.close)
-        with suppress(ChildProcessError):  # the caller ignores SIGCHLD
-            os.waitpid(intermediate_pid, 0)
+        inherited_fds = [lock, listener.fileno(), runner_end.fileno()]
+        processes.spawn_daemon(app_tags.RUNNER, serve, inherited_fds, log.fileno(), client_end.close)
     return client_end
 
 
@@ -220,6 +211,9 @@ class _Server:
                 if runner.plan.sandbox:  # the legacy address depends on the run directory's inode
                     self._listen_to_sandbox(runner.plan.digest)
                 runner.reconnect()
+            case {"op": "dialer", "digest": runner.plan.digest, "env": env} if not self._is_ending:
+                for fd in client.received_fds[:1]:
+                    runner.start_dialer(fd, env)
             case {"op": "hold"}:
                 client.holds = client.lingers = True
             case {"op": "keep"}:
@@ -286,6 +280,7 @@ class _Server:
             "prompts": runner.prompts(),
             "reconnect": True,
             "hostnames": True,
+            "dialers": True,
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,

@@ -1,0 +1,251 @@
+"""`appswitch app browse`: opens a browser window whose localhost is one copy's (`features/apps/browse/`)."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import signal
+import socket
+import subprocess
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from functools import partial
+from pathlib import Path
+
+from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.commands.app import switches
+from appswitch.cli.main import print_result, print_status, print_stderr, warn
+from appswitch.cli.parsing.options import Option, UsageError, Values
+from appswitch.control import client, state_homes, wire
+from appswitch.control.errors import SwitchError
+from appswitch.features.apps import discovery, listing
+from appswitch.features.apps.browse import browsers, policies, profiles, proxy, settings, socks, urls
+from appswitch.features.apps.browse.browsers import Browser
+from appswitch.features.apps.browse.profiles import BrowserDir, BrowserRecord
+from appswitch.features.apps.browse.proxy import ProxyConnection, ProxyOptions
+from appswitch.features.apps.browse.upstream import UpstreamProxies
+from appswitch.features.apps.reconcile import Origin
+from appswitch.features.apps.sandbox.store import ConfinementStore
+from appswitch.features.apps.session import Session
+from appswitch.features.apps.state import CopyRecord, StateDir
+from appswitch.features.sandbox.launch.paths import read_text
+from appswitch.launch import confine
+from appswitch.model.capabilities import FORWARDERS
+from appswitch.model.sandbox.user_folders import FIREFOX
+
+PROXY_ONLY = Option("--proxy-only", "", "start no browser, but serve the proxy until Ctrl-C, as for another machine")
+ANY_USER = Option("--any-user", "", "let every user of this machine use the proxy, as WSL needs")
+#: Seconds to wait for the runner, for the dialer, and for the browser's first connection.
+_TIMEOUT = 60.0
+_POLL_INTERVAL = 0.1
+#: Seconds in which a second start of a browser passes its URL to the first, and exits.
+_HANDOVER_TIME = 15.0
+_LAST_LINES = 3
+_INSTRUCTIONS = """
+This proxy leads into {name} until you press Ctrl-C. To reach it from another machine, run this there:
+
+    ssh -N -L {port}:{address}:{port} {host}
+
+Start Chromium or Chrome there with a profile of its own:
+
+    chromium "--user-data-dir=$HOME/appswitch-{name}" {options}
+
+For Firefox, copy {file} into a new profile.
+"""
+
+
+def browse(values: Values, args: list[str]) -> int:
+    """Open a URL, or the copy's own, in the copy's window."""
+    if confine.is_nested():
+        raise SwitchError(
+            "this command runs under AppSwitch, where no program can use a window's proxy: run it in a terminal outside"
+        )
+    if args and values.flag(PROXY_ONLY.name):
+        raise UsageError(f"{PROXY_ONLY.name} opens no window: leave the URL out")
+    copy, record = app_copy.find(values)
+    record = _check_runner(values, copy, record)
+    client.require(copy.run_dir, {"`appswitch app browse`": FORWARDERS})  # programs could reach the proxy otherwise
+    homes = switches.state_homes(values)
+    directory = BrowserDir.of_copy(homes, record.name, os.path.dirname(record.file))
+    state_homes.record(directory.home, copy.run_dir, permanently=True)  # so that every sandbox can hide it
+    if values.flag(PROXY_ONLY.name):
+        with closing(_connect_proxy(values, directory, homes)) as connection:
+            return _serve_proxy(directory, connection)
+    url = _url(copy, record, args)
+    browser = _find_browser(homes)
+    with closing(_connect_proxy(values, directory, homes)) as connection:
+        _open_window(browser, directory, connection, url)
+    return print_status(f"opened {url} in the window of {record.name}")
+
+
+def advice(values: Values, name: str) -> str:
+    """Return the sentence with which `up` names this command."""
+    options = [word for option in ("--file", "--as") for text in values.all(option)[-1:] for word in (option, text)]
+    return f"for a window whose localhost is {name}'s, run `{shlex.join(['appswitch', 'app', 'browse', *options])}`"
+
+
+def prune(values: Values) -> int:
+    """Remove the profiles of the copies whose folder is gone, and return the exit code."""
+    exit_code = 0
+    for directory in profiles.all_dirs(switches.state_homes(values)):
+        name, folder, *_ = directory.record
+        if not discovery.is_folder_gone(CopyRecord(name, f"{folder}/{name}"), Origin("")):
+            continue
+        subject = f"the browser profile of {name} ({folder})"
+        try:
+            if directory.remove():
+                print_status(f"removed {subject}")
+            else:
+                warn(f"{subject} is in use: close its windows, and run this again")
+        except OSError as error:
+            exit_code = print_stderr(f"cannot remove {subject}: {error.strerror} at {error.filename}", 1)
+    return exit_code
+
+
+def _check_runner(values: Values, copy: StateDir, record: CopyRecord) -> CopyRecord:
+    """Return the copy's current record. Raises SwitchError unless it has a runner that can start a dialer."""
+    if (sock := copy.connect()) is not None:
+        with closing(Session(copy, sock, lambda *_: None)) as session:
+            session.send("watch")
+            if not session.wait(lambda: True, _TIMEOUT):
+                raise SwitchError(f"the runner of {record.name} does not answer: see {copy.runner_log}")
+        if session.file == record.file and not session.is_ending:
+            if not session.starts_dialers:
+                raise SwitchError(
+                    f"an older version has started {record.name}, so it can have no window: run `appswitch app down`, "
+                    "then `up`"
+                )
+            return record._replace(parts=session.rows)
+    problem = app_copy.not_running_message(values, record)
+    raise SwitchError(f"{problem}: a window needs a copy that `appswitch app up` has started on this host")
+
+
+def _url(copy: StateDir, record: CopyRecord, args: Sequence[str]) -> str:
+    """Return the URL to open. Raises SwitchError or UsageError."""
+    rows = listing.rows(record, listing.observe(copy.run_dir, record), has_runner=True)
+    default = urls.default(record.name, rows)
+    try:
+        url = urls.complete(args[0], default) if args else default
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    if url is None:
+        raise SwitchError(f"no part of {record.name} serves a page now: see `appswitch app ps`, or give a whole URL")
+    return url
+
+
+def _find_browser(homes: Sequence[str]) -> Browser:
+    """Return the caller's browser. Raises SwitchError if it would not keep to the proxy, or a sandbox can write it."""
+    browser = browsers.find(os.environ)
+    program = Path(browser.command[0])
+    store = ConfinementStore(homes)
+    for place in (program.parent.resolve(), program.resolve()):
+        if folder := store.confined_folder(place):
+            raise SwitchError(
+                f"the browser {program} is in {folder}, which a sandbox can write: set {browsers.VARIABLE} to the path "
+                "of an installed one"
+            )
+    if policy := policies.overriding(browser):
+        path, key = policy
+        raise SwitchError(
+            f"{path} sets {key}, so {program.name} would not keep to the copy's localhost: set {browsers.VARIABLE} to "
+            "another browser, or ask your administrator"
+        )
+    return browser
+
+
+def _connect_proxy(values: Values, directory: BrowserDir, homes: Sequence[str]) -> ProxyConnection:
+    """Return a connection to the copy's proxy, once that has a working dialer. Raises SwitchError."""
+    name, any_user = directory.record.name, values.flag(ANY_USER.name)
+    request_dialer = partial(_request_dialer, values, directory.record, app_copy.environment())
+    connection = proxy.connect(directory, ProxyOptions(any_user, homes, request_dialer))
+    if any_user and not connection.any_user:
+        raise SwitchError(
+            f"the proxy of {name} runs already, and admits only you: close its windows, end any `app browse "
+            f"{PROXY_ONLY.name}`, and try again"
+        )
+    if not _has_dialer(connection.port):
+        raise SwitchError(f"the window cannot connect inside {name}: `appswitch app logs` says why")
+    if connection.any_user:
+        warn(f"every user of this machine can reach all that {name} reaches, until its proxy ends")
+    for variable in UpstreamProxies(os.environ).unusable:
+        warn(f"the window ignores {variable}, because it supports only a proxy at http://")
+    return connection
+
+
+def _request_dialer(values: Values, wanted: BrowserRecord, shell: dict[str, str], sock: socket.socket) -> None:
+    """Give a socket to the copy's runner, wherever that is by now. This runs in the proxy. Raises OSError."""
+    with suppress(SwitchError):
+        for copy, record in app_copy.known_copies(values):
+            is_wanted = (record.name, os.path.dirname(record.file)) == (wanted.name, wanted.folder)
+            if is_wanted and (runner := copy.connect()):
+                with runner:
+                    wire.send(runner, {"op": "dialer", "digest": record.digest, "env": shell}, [sock.fileno()])
+                return
+
+
+def _has_dialer(port: int) -> bool:
+    with suppress(OSError), socket.create_connection((settings.PROXY_ADDRESS, port), _TIMEOUT) as probe:
+        probe.sendall(socks.GREETING)
+        return probe.recv(len(socks.ACCEPTED)) == socks.ACCEPTED
+    return False
+
+
+def _open_window(browser: Browser, directory: BrowserDir, connection: ProxyConnection, url: str) -> None:
+    """Start the browser, and wait until it uses the proxy, or has passed the URL to its open window."""
+    profile = directory.prepare_profile(browser.kind, browser.package_folder, connection.port)
+    command = settings.command(browser, directory.record.name, str(profile), connection.port, url)
+    was_open = bool(directory.browser_processes(browser.kind))
+    log = directory.browser_log(browser.kind, is_first=not was_open)
+    try:
+        connection.request_report()
+        child = _start(command, log)
+    except OSError as error:
+        raise SwitchError(f"cannot start {command[0]} ({error.strerror}): check {browsers.VARIABLE}") from None
+    program, started_at = os.path.basename(command[0]), time.monotonic()
+    while (age := time.monotonic() - started_at) < _TIMEOUT:
+        time.sleep(_POLL_INTERVAL)
+        code = child.poll()
+        if was_open and code is None and age < _HANDOVER_TIME:
+            continue  # a connection would prove nothing, because the open windows make their own
+        if (code == 0) if was_open and code is not None else connection.has_report():
+            return
+        if code or (code == 0 and not directory.browser_processes(browser.kind)):
+            raise SwitchError(f"{program} has exited without a window, with code {code}: {_last_lines(log)}")
+    raise SwitchError(
+        f"{program} has not used the proxy within {_TIMEOUT:g} seconds, so its window may show another copy: close it, "
+        f"and see {log}"
+    )
+
+
+def _start(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+    """Start a browser so that it outlasts the terminal and the worktree. Raises OSError."""
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    with open(log, "wb") as output:
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd="/", start_new_session=True
+        )
+
+
+def _last_lines(log: Path) -> str:
+    lines = [line for line in map(str.strip, read_text(str(log)).splitlines()) if line]
+    return " ".join(lines[-_LAST_LINES:]) or "it wrote nothing"
+
+
+def _serve_proxy(directory: BrowserDir, connection: ProxyConnection) -> int:
+    """Say how to use the proxy from another machine, and keep it running until Ctrl-C."""
+    name, port = directory.record.name, connection.port
+    firefox = directory.prepare_profile(FIREFOX, "", port) / settings.FIREFOX_PREFERENCES_FILE
+    options = " ".join(f'"{option}"' for option in settings.chromium_options(name, port))  # for any system's shell
+    if exit_code := print_result(f"socks5h://{settings.PROXY_ADDRESS}:{port}"):
+        return exit_code
+    instructions = _INSTRUCTIONS.format(
+        name=name, port=port, address=settings.PROXY_ADDRESS, host=socket.gethostname(), options=options, file=firefox
+    )
+    with suppress(OSError):
+        os.write(2, instructions.encode(errors="backslashreplace"))
+    try:
+        connection.wait_closed()
+    except KeyboardInterrupt:
+        return 0
+    raise SwitchError(f"the proxy was killed or has crashed (see {directory.proxy_log}): run this command again")

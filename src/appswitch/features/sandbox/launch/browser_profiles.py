@@ -1,0 +1,42 @@
+"""Keeps the browser profiles of `appswitch app browse` from a sandbox. They have logins, and the windows' settings."""
+
+from __future__ import annotations
+
+import os
+
+from appswitch.features.sandbox.launch import paths
+from appswitch.model.sandbox import user_folders
+from appswitch.model.sandbox.layout import READ, WRITE, SandboxLayout, contains
+from appswitch.model.sandbox.request import SandboxError
+
+
+def hide(layout: SandboxLayout, home: str, state_homes: list[str]) -> None:
+    """Hide the folders of the profiles. Raises SandboxError if the user has asked for a path in one of them."""
+    recorded = [
+        entry.path for state in state_homes for entry in paths.list_folder(f"{state}/{user_folders.STATE_LINKS}")
+    ]
+    folders = [f"{state}/{user_folders.BROWSERS}" for state in (*state_homes, *recorded)]
+    for folder in dict.fromkeys(map(os.path.realpath, (*folders, *_package_folders(home)))):
+        for path, access in layout.entries.items():
+            if access in (READ, WRITE) and contains(folder, path):
+                raise SandboxError(f"{path} belongs to the browser profiles of `app browse`, which no sandbox may see")
+        if layout.is_visible(folder):  # only what exists can be hidden, and `app browse` may create it later
+            try:
+                paths.make_private_folder(folder)
+            except OSError:
+                continue  # `app browse` has the same permissions
+            layout.hide(folder)
+
+
+def _package_folders(home: str) -> list[str]:
+    """Return the folders of the snaps and Flatpaks that have profiles, or that are installed browsers."""
+    flatpaks = ("/var/lib/flatpak/app", f"{home}/.local/share/flatpak/app", f"{home}/.var/app")
+    snaps = ("/snap", "/var/lib/snapd/snap", f"{home}/snap")
+    folders = [user_folders.flatpak_profiles(name) for name in _browsers_in(flatpaks)]
+    folders += [user_folders.snap_profiles(name) for name in _browsers_in(snaps)]
+    return [*(f"{home}/{folder}" for folder in folders), *paths.matching(home, *user_folders.PACKAGE_PROFILES)]
+
+
+def _browsers_in(folders: tuple[str, ...]) -> set[str]:
+    names = {entry.name for folder in folders for entry in paths.list_folder(folder)}
+    return {name for name in names if user_folders.browser_kind(name)}
