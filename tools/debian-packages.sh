@@ -68,6 +68,9 @@ docker-compose  docker-compose
 containernetworking-plugins  -
 chromium        chromium
 chromium-driver chromedriver
+firefox-esr     firefox-esr
+libnss3-tools   certutil
+openssl         openssl
 prometheus      promtool
 nats-server     nats-server
 pgbouncer       pgbouncer

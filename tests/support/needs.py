@@ -81,6 +81,9 @@ PACKAGES = {
     "psql": "postgresql",
     "chromium": "chromium",
     "chromedriver": "chromium-driver",
+    "firefox-esr": "firefox-esr",
+    "certutil": "libnss3-tools",
+    "openssl": "openssl",
     "promtool": "prometheus",
     "prometheus": "prometheus",
     "nats-server": "nats-server",
@@ -115,6 +118,7 @@ RELEASES = {
     "0.5.0": "45865e8",
     "0.6.0": "a050fa4",
     "0.7.0": "22cf1e40",
+    "0.8.0": "9e5e800b",
 }
 NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
