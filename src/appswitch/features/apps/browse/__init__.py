@@ -10,5 +10,6 @@ files, and `urls` chooses its first page.
 The *proxy* (`proxy`) listens on the machine's loopback for as long as the browser runs, and admits only its user. It
 connects nowhere itself, but passes each client to the *dialer* (`dialer`). The copy's runner starts that as `app run`
 starts a command, so it has the copy's sandbox and allow list, and ends with the copy. It listens on nothing, so no
-program can use it. `socks` has the protocol, and `upstream` continues through a company's proxy.
+program can use it. `socks` has the protocol, `upstream` continues through a company's proxy, and `tasks` lets each
+handshake wait without a thread.
 """

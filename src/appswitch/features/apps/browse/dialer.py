@@ -1,8 +1,7 @@
 """The dialer's process: a program of the copy that connects the proxy's clients to where they ask.
 
-Standard input is a SOCK_SEQPACKET socket, on which each message of the proxy brings one client's descriptor. A thread
-does that client's handshake and connect, and the main thread then forwards its data. The process exits when the proxy
-or the runner does. It imports everything at its start, so that an upgrade cannot affect it.
+Standard input is a SOCK_SEQPACKET socket, on which each message of the proxy brings one client's descriptor. The process
+exits when the proxy or the runner does. It imports everything at its start, so that an upgrade cannot affect it.
 """
 
 from __future__ import annotations
@@ -10,19 +9,15 @@ from __future__ import annotations
 import _socket
 import errno
 import os
-import queue
 import resource
 import socket
-import threading
-from contextlib import ExitStack, closing, suppress
-from functools import partial
-from typing import NoReturn
+from collections.abc import Callable
+from contextlib import ExitStack, suppress
+from typing import NoReturn, TypeVar
 
-from appswitch.features.apps.browse import socks, upstream
+from appswitch.features.apps.browse import socks, tasks, upstream
 from appswitch.features.apps.browse.socks import Destination
 from appswitch.features.apps.browse.upstream import UpstreamProxies, UpstreamProxy
-from appswitch.features.forward.dial import Dial
-from appswitch.features.forward.resolver import addresses_of
 from appswitch.gateway.splice import Splices
 from appswitch.header import http_connect
 from appswitch.linux.events.event_loop import EventLoop
@@ -31,186 +26,131 @@ from appswitch.linux.sockets.fd_passing import receive_with_fds
 from appswitch.peer.tcp import socket_of
 from appswitch.switch.processes import set_process_name
 
-#: The number of clients that may be connecting at once. Further ones wait.
-MAX_CONNECTING = 1024
-#: Seconds for each message of a client's handshake, and for the answer of a company's proxy.
-_CLIENT_TIMEOUT, _UPSTREAM_TIMEOUT = 30.0, 150.0
+#: Seconds for each step of a client's handshake, and for the answer of a company's proxy.
+_TIMEOUT = 150.0
 #: Seconds after which a silent client gets a tunnel through a company's proxy, because its server may speak first.
 _SILENCE = 5.0
+#: A request with a longer head gets a tunnel through a company's proxy.
 _MAX_HEAD_SIZE = 1 << 18
-#: The number of different problems with a company's proxy that are reported.
-_MAX_REPORTS = 16
 _STDIN, _STDOUT = 0, 1
+
+_T = TypeVar("_T")
 
 
 def main() -> NoReturn:
-    forked.run_and_exit("the dialer", lambda: _Dialer().run())
+    forked.run_and_exit("the dialer", _run)
 
 
-class _Dialer:
-    def __init__(self) -> None:
-        self._loop = EventLoop()
-        self._splices = Splices(self._loop)
-        self._proxies = UpstreamProxies(os.environ)
-        self._reported: set[str] = set()
-        self._slots = threading.Semaphore(MAX_CONNECTING)
-        self._connected = queue.SimpleQueue[tuple[_socket.socket, _socket.socket]]()
-        self._has_connected = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_SEMAPHORE)
+def _run() -> None:
+    set_process_name("appswitch-dial")
+    hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    loop, proxy = EventLoop(), socket.socket(fileno=_STDIN)
+    sockets, splices, proxies = tasks.Sockets(loop), Splices(loop), UpstreamProxies(os.environ)
 
-    def run(self) -> None:
-        set_process_name("appswitch-dial")
-        hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-        resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-        for fd in (_STDIN, _STDOUT):  # these hang up when the proxy or the runner exits
-            self._loop.watch(fd, 0, lambda _: os._exit(0))
-        self._loop.on_readable(self._has_connected, self._join)
-        threading.Thread(target=self._receive_clients, daemon=True).start()
-        while True:
-            self._loop.turn()
+    def on_message() -> None:
+        data, fds = receive_with_fds(proxy, max_fds=1)
+        if not data:
+            os._exit(0)
+        for fd in fds:
+            tasks.start(_Handshake(sockets, proxies, socket_of(fd)).run(splices))
 
-    def _join(self) -> None:
-        os.eventfd_read(self._has_connected)
-        client, server = self._connected.get()
+    loop.on_readable(_STDIN, on_message)
+    loop.watch(_STDOUT, 0, lambda _: os._exit(0))  # it hangs up if the runner is killed
+    while True:
+        loop.turn()
+
+
+class _Handshake:
+    """Takes one client from its greeting to a connection with its server. The private methods raise OSError."""
+
+    def __init__(self, sockets: tasks.Sockets, proxies: UpstreamProxies, client: _socket.socket) -> None:
+        self._sockets = sockets
+        self._proxies = proxies
+        self._client = client
+        #: What the client has sent, and has been neither parsed nor passed on.
+        self._data = b""
+        #: Closes the sockets if the handshake fails.
+        self._undo = ExitStack()
+
+    async def run(self, splices: Splices) -> None:
+        with suppress(OSError), self._undo:
+            self._undo.callback(self._client.close)
+            self._client.setblocking(False)
+            await self._parse(socks.parse_greeting)
+            await self._answer(socks.ACCEPTED)
+            destination = await self._parse(socks.parse_request)
+            if self._proxies.may_apply(destination):
+                server = await self._through_proxy(destination)
+            else:
+                server = await self._directly(destination)
+            await self._sockets.send(server, self._data, _TIMEOUT)
+            splices.join(self._client, server, is_client_prepared=True)
+            self._undo.pop_all()
+
+    async def _parse(self, parser: Callable[[bytes], tuple[_T, bytes] | None]) -> _T:
+        """Read until the parser has a whole message, and return that."""
         try:
-            self._splices.join(client, server, is_client_prepared=True)
-        except OSError:
-            client.close()
-            server.close()
-
-    def _receive_clients(self) -> None:
-        proxy = socket.socket(fileno=_STDIN)
-        while self._slots.acquire():
-            data, fds = receive_with_fds(proxy, max_fds=1)
-            if not data:
-                os._exit(0)
-            if not (fds and self._start_thread(socket_of(fds[0]))):  # descriptors or threads have run out
-                self._slots.release()
-
-    def _start_thread(self, client: _socket.socket) -> bool:
-        try:
-            threading.Thread(target=self._serve, args=(client,), daemon=True).start()
-        except RuntimeError:
-            client.close()
-            return False
-        return True
-
-    def _serve(self, client: _socket.socket) -> None:
-        """Take a client through its handshake, and pass it to the main thread. Close it if that fails."""
-        try:
-            server = self._handshake(client)
-            client.setblocking(False)
-        except OSError:
-            client.close()
-        else:
-            self._connected.put((client, server))
-            os.eventfd_write(self._has_connected, 1)
-        finally:
-            self._slots.release()
-
-    def _handshake(self, client: _socket.socket) -> _socket.socket:
-        """Return the connection that the client has asked for. Raises OSError."""
-        client.settimeout(_CLIENT_TIMEOUT)
-        read = partial(_read_exactly, client)
-        try:
-            socks.read_greeting(read)
-            client.sendall(socks.ACCEPTED)
-            destination = socks.read_request(read)
+            while (parsed := parser(self._data)) is None:
+                self._data += await self._sockets.receive(self._client, _TIMEOUT)
         except socks.Unsupported as refusal:
-            client.sendall(refusal.answer)
+            await self._answer(refusal.answer)
             raise ConnectionAbortedError from None
-        if self._proxies.may_apply(destination):
-            client.sendall(socks.reply(0))  # only the client's first bytes tell what the proxy is to be asked
-            return self._through_proxy(destination, _first_bytes(client))
-        try:
-            server = _connect(destination)
-        except OSError as error:
-            client.sendall(socks.reply(error.errno or errno.EIO))
-            raise
-        return _or_close(server, partial(client.sendall, socks.reply(0)))
+        message, self._data = parsed
+        return message
 
-    def _through_proxy(self, destination: Destination, data: bytes) -> _socket.socket:
-        """Return a connection on which `data` has been sent to the destination. Raises OSError."""
-        is_plain = upstream.is_plain_request(data)
+    async def _answer(self, data: bytes) -> None:
+        await self._sockets.send(self._client, data, _TIMEOUT)
+
+    async def _connect(self, host: str, port: int) -> _socket.socket:
+        server = await self._sockets.connect(host, port)
+        self._undo.callback(server.close)
+        return server
+
+    async def _directly(self, destination: Destination) -> _socket.socket:
+        try:
+            server = await self._connect(*destination)
+        except OSError as error:
+            await self._answer(socks.reply(error.errno or errno.EIO))
+            raise
+        await self._answer(socks.reply(0))
+        return server
+
+    async def _through_proxy(self, destination: Destination) -> _socket.socket:
+        await self._answer(socks.reply(0))  # only the client's first bytes tell what the proxy is to be asked
+        with suppress(TimeoutError):
+            while upstream.may_become_request(self._data) and len(self._data) < _MAX_HEAD_SIZE:
+                self._data += await self._sockets.receive(self._client, _SILENCE)
+        is_plain = upstream.is_plain_request(self._data)
         proxy = self._proxies.for_plain if is_plain else self._proxies.for_tunnels
         if proxy is None:
-            server = _connect(destination)
-        elif is_plain:
-            server = self._connect_to_proxy(proxy)
-            data = proxy.plain_request(destination, data)
-        else:
-            server = self._connect_to_proxy(proxy)
-            _or_close(server, partial(self._open_tunnel, server, proxy, destination))
-        return _or_close(server, partial(server.sendall, data))
-
-    def _connect_to_proxy(self, proxy: UpstreamProxy) -> _socket.socket:
+            return await self._connect(*destination)
         try:
-            return _connect(Destination(proxy.server.host, proxy.server.port))
+            server = await self._connect(proxy.server.host, proxy.server.port)
         except OSError as error:
-            self._report(f"cannot reach the proxy {proxy.server.endpoint}: {error.strerror}")
+            _report(f"cannot reach the proxy {proxy.server.endpoint}: {error.strerror}")
             raise
+        if is_plain:
+            self._data = proxy.plain_request(destination, self._data)
+        else:
+            await self._open_tunnel(server, proxy, destination)
+        return server
 
-    def _open_tunnel(self, server: _socket.socket, proxy: UpstreamProxy, destination: Destination) -> None:
+    async def _open_tunnel(self, server: _socket.socket, proxy: UpstreamProxy, destination: Destination) -> None:
         response = http_connect.ResponseReader()
         try:
-            server.sendall(proxy.tunnel_request(destination))
-            while not response.status and (data := server.recv(http_connect.MAX_RESPONSE, socket.MSG_PEEK)):
+            await self._sockets.send(server, proxy.tunnel_request(destination), _TIMEOUT)
+            while not response.status:
+                data = await self._sockets.receive(server, _TIMEOUT, flags=socket.MSG_PEEK)
                 server.recv(response.feed(data))  # the rest may be the server's greeting
         except ValueError as error:
-            self._report(f"the proxy {proxy.server.endpoint} cannot be used: {error}")
-        if response.status // 100 == 2:
-            return
-        if response.status:
-            self._report(f"the proxy {proxy.server.endpoint} answered {response.status} for {destination.host}")
-        raise ConnectionRefusedError
-
-    def _report(self, text: str) -> None:
-        """Write a problem to the copy's log, once."""
-        if text not in self._reported and len(self._reported) < _MAX_REPORTS:
-            self._reported.add(text)
-            os.write(_STDOUT, f"{text}\n".encode())
+            _report(f"the proxy {proxy.server.endpoint} cannot be used for {destination.host}: {error}")
+            raise ConnectionAbortedError from None
+        if not 200 <= response.status < 300:
+            _report(f"the proxy {proxy.server.endpoint} answered {response.status} for {destination.host}")
+            raise ConnectionRefusedError
 
 
-def _or_close(server: _socket.socket, step: partial[None]) -> _socket.socket:
-    """Run a step, and return the server's socket. Close that if the step raises an exception."""
-    with ExitStack() as undo:
-        undo.callback(server.close)
-        step()
-        undo.pop_all()
-    return server
-
-
-def _read_exactly(client: _socket.socket, size: int) -> bytes:
-    data = b""
-    while len(data) < size:
-        if not (piece := client.recv(size - len(data))):
-            raise ConnectionAbortedError
-        data += piece
-    return data
-
-
-def _first_bytes(client: _socket.socket) -> bytes:
-    """Return what a client sends first, which for HTTP includes the head of its request. Raises OSError."""
-    client.settimeout(_SILENCE)
-    data = b""
-    with suppress(TimeoutError):
-        while not data or (upstream.may_become_request(data) and len(data) < _MAX_HEAD_SIZE):
-            if not (piece := client.recv(_MAX_HEAD_SIZE)):
-                raise ConnectionAbortedError
-            data += piece
-    return data
-
-
-def _connect(destination: Destination) -> _socket.socket:
-    """Return a blocking connection to the first of a host's addresses that accepts. Raises OSError."""
-    if not (addresses := addresses_of(destination.host)):
-        raise OSError(errno.EHOSTUNREACH, "its name does not resolve")
-    results: list[tuple[_socket.socket | None, int]] = []
-    with closing(EventLoop()) as loop:
-        Dial(loop, addresses, destination.port, lambda sock, code: results.append((sock, code))).try_next()
-        while not results:
-            loop.turn()
-    server, code = results[0]
-    if server is None:
-        raise OSError(code, os.strerror(code))
-    server.settimeout(_UPSTREAM_TIMEOUT)
-    return server
+def _report(text: str) -> None:
+    """Write a problem to the copy's log. The runner drops repetitions."""
+    os.write(_STDOUT, f"{text}\n".encode())

@@ -1,11 +1,10 @@
-"""The part of SOCKS 5 (RFC 1928) that a browser needs: CONNECT, without authentication."""
+"""Parses the part of SOCKS 5 (RFC 1928) that a browser needs: CONNECT, without authentication."""
 
 from __future__ import annotations
 
 import errno
 import re
 import socket
-from collections.abc import Callable
 from typing import NamedTuple
 
 _VERSION = 5
@@ -21,9 +20,6 @@ ACCEPTED = bytes([_VERSION, _NO_AUTHENTICATION])
 _GENERAL_FAILURE, _COMMAND_NOT_SUPPORTED, _ADDRESS_NOT_SUPPORTED = 1, 7, 8
 #: The code of the reply, by the errno of the connect.
 _REPLY_CODES = {0: 0, errno.EACCES: 2, errno.ENETUNREACH: 3, errno.EHOSTUNREACH: 4, errno.ECONNREFUSED: 5}
-
-#: Returns exactly that many bytes from the client. Raises OSError if it sends fewer.
-Read = Callable[[int], bytes]
 
 
 class Destination(NamedTuple):
@@ -41,33 +37,40 @@ class Unsupported(Exception):
         self.answer = answer
 
 
-def read_greeting(read: Read) -> None:
-    """Read a client's first message. Raises Unsupported."""
-    if read(1)[0] != _VERSION:  # a page's own request for the proxy's port begins with a letter, or with TLS
-        raise Unsupported(b"")
-    if _NO_AUTHENTICATION not in read(read(1)[0]):
+def parse_greeting(data: bytes) -> tuple[bytes, bytes] | None:
+    """Return the methods in a client's first message and the remaining data, or None for more. Raises Unsupported."""
+    _check_version(data)
+    if len(data) < 2 or len(data) < (end := 2 + data[1]):
+        return None
+    if _NO_AUTHENTICATION not in data[2:end]:
         raise Unsupported(bytes([_VERSION, _NO_METHOD]))
+    return data[2:end], data[end:]
 
 
-def read_request(read: Read) -> Destination:
-    """Read a client's second message. Raises Unsupported."""
-    version, command, _, kind = read(4)
-    if version != _VERSION:
-        raise Unsupported(b"")
-    if kind == _IPV4:
-        host = socket.inet_ntop(socket.AF_INET, read(4)).encode()
-    elif kind == _IPV6:
-        host = socket.inet_ntop(socket.AF_INET6, read(16)).encode()
-    elif kind == _NAME:
-        host = read(read(1)[0]).lower().removeprefix(b"[").removesuffix(b"]")
-    else:
-        raise Unsupported(_reply(_ADDRESS_NOT_SUPPORTED))
-    port = int.from_bytes(read(2))
+def parse_request(data: bytes) -> tuple[Destination, bytes] | None:
+    """Like `parse_greeting`, for a client's second message."""
+    _check_version(data)
+    if len(data) < 5:
+        return None
+    _, command, _, kind, length = data[:5]
     if command != _CONNECT:
         raise Unsupported(_reply(_COMMAND_NOT_SUPPORTED))
+    if (end := {_IPV4: 8, _IPV6: 20, _NAME: 5 + length}.get(kind)) is None:
+        raise Unsupported(_reply(_ADDRESS_NOT_SUPPORTED))
+    if len(data) < end + 2:
+        return None
+    if kind == _NAME:
+        host = data[5:end].lower().removeprefix(b"[").removesuffix(b"]")
+    else:
+        host = socket.inet_ntop(socket.AF_INET if kind == _IPV4 else socket.AF_INET6, data[4:end]).encode()
     if not _HOST.fullmatch(host):
         raise Unsupported(reply(errno.EHOSTUNREACH))
-    return Destination(host.decode(), port)
+    return Destination(host.decode(), int.from_bytes(data[end : end + 2])), data[end + 2 :]
+
+
+def _check_version(data: bytes) -> None:
+    if data and data[0] != _VERSION:  # a page's own request for the proxy's port begins with a letter, or with TLS
+        raise Unsupported(b"")
 
 
 def reply(error: int) -> bytes:

@@ -86,8 +86,8 @@ def _parse(url: str) -> UpstreamProxy | None:
 
 
 def may_become_request(data: bytes) -> bool:
-    """Return whether data is the start of an HTTP request whose head is incomplete."""
-    return data[:1].isupper() and END_OF_HEAD not in data
+    """Return whether data is empty, or the start of an HTTP request whose head is incomplete."""
+    return not data or (data[:1].isupper() and END_OF_HEAD not in data)
 
 
 def is_plain_request(data: bytes) -> bool:
