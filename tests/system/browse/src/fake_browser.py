@@ -1,0 +1,18 @@
+"""Takes the place of a browser: it records its arguments in $HOME, uses the proxy once, and runs until it is killed."""
+
+import json
+import os
+import re
+import signal
+import socket
+import sys
+from pathlib import Path
+
+arguments = sys.argv[1:]
+text = " ".join(arguments)
+if "--profile" in arguments:
+    text = Path(arguments[arguments.index("--profile") + 1], "user.js").read_text()
+port = int(re.search(r'(?:invalid:|socks_port", )(\d+)', text)[1])
+Path.home().joinpath("browser.json").write_text(json.dumps({"pid": os.getpid(), "port": port, "arguments": arguments}))
+socket.create_connection(("127.0.0.1", port)).close()
+signal.pause()

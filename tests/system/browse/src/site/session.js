@@ -1,0 +1,1 @@
+export default async () => ({ cookie: await (await fetch("/cookie")).text() });
