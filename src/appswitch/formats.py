@@ -17,6 +17,7 @@ Files that outlive a switch:
     unserved programs        0.2.0                       switch/unserved_programs.py
     an application's state   0.3.0                       features/apps/state.py
     a copy's origin          0.5.0                       features/apps/state.py
+    its application          0.9.0                       features/apps/state.py
     links to state homes     0.5.0                       control/state_homes.py
     compose.json             0.5.0   COMPOSE_FILE        features/containers/supervisor/local_services.py
     an application's sandbox 0.5.0   SANDBOX_FILE        features/apps/sandbox/store.py
@@ -36,6 +37,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     its holds                0.8.0   switch/standby/holds.py
     service table            0.1.0   table/store.py, table/codec.py
     holds                    0.8.0   table/holds.py
+    applications of copies   0.9.0   model/apps/focus.py
     grants                   0.4.0   table/outside/grants.py
     injected faults          0.5.0   table/faults.py
     counters                 0.1.0   table/telemetry/counters.py

@@ -154,6 +154,15 @@ class Listening(Message, op="listening"):
     request: int
 
 
+class PageUsesLocalhost(Message, op="page_uses_localhost"):
+    """A page at `page_port`, of the copy with this user and digest, has sent a request to localhost at `host_port`."""
+
+    uid: int
+    file: str
+    page_port: int
+    host_port: int
+
+
 class Applied(Message, op="tagged"):
     """Acknowledges the `SetTags` or `SetAllowList` with this `request` ID."""
 
@@ -228,6 +237,13 @@ class ClosePorts(Message, op="close_ports"):
 
     number: int
     places: list[PublishedSocket]
+
+
+class Notice(Message, op="notice"):
+    """Has the worker show a sentence to the user of an attached program."""
+
+    number: int
+    text: str
 
 
 class Forwarded(Message, op="forwarded"):

@@ -277,9 +277,13 @@ class InheritRank(ControlRequest, op="inherit_rank"):
 
 
 class ReserveNames(ControlRequest, op="reserve_names"):
-    """Lists the names of the caller's stopped applications, so that no URL treats them as subdomains of another."""
+    """Lists the names of the caller's stopped applications, so that no URL treats them as subdomains of another.
+
+    `applications` has the application's own name for the names of the caller's copies, or "" where it is not known.
+    """
 
     names: Sequence[str]
+    applications: Mapping[str, str] = {}
 
 
 # Requests of the launcher, a C version of `appswitch run` (native/launcher/requests.c). It sends each byte of a string

@@ -147,6 +147,7 @@ class Plan(NamedTuple):
     env: dict[str, str]
     options: list[str]
     sandbox: SandboxSettings | None = None
+    application: str = ""  # the name that all its copies share, such as `shop`; the runner does not get it
 
     @classmethod
     def from_json(cls, fields: Sequence[Any], named: Mapping[str, Mapping[str, Any]] | None = None) -> Plan:

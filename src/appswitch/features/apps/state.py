@@ -177,7 +177,7 @@ class StateDir:
 def read_origin(path: Path) -> Origin | None:
     """Return how the copy with the directory `path` was started, or None if a version up to 0.4.0 has done that."""
     try:
-        document = json.loads((path / _ORIGIN).read_bytes())
+        document = {"application": ""} | json.loads((path / _ORIGIN).read_bytes())
         origin = Origin(*(document[field] for field in Origin._fields))
         return origin._replace(folder=FolderId(*document["folder"]))
     except (OSError, ValueError, LookupError, TypeError):

@@ -6,7 +6,7 @@ user that has a claim to it, so applications with different ports do not compete
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple
 
@@ -36,7 +36,7 @@ class RankedCopy:
 
     `runner` identifies the process that restarts them, if there is one. With `forwards`, all of its TCP ports are
     wanted at the host's loopback: `forwarded` has the name of the program behind each, and `taken` says why the others
-    are not available.
+    are not available. `has_page_notice` is true once its output has said that its page uses plain `localhost`.
     """
 
     uid: int
@@ -47,6 +47,7 @@ class RankedCopy:
     places: list[PublishedSocket] = field(default_factory=list)
     forwarded: dict[int, str] = field(default_factory=dict)
     taken: dict[int, str] = field(default_factory=dict)
+    has_page_notice: bool = False
 
     @property
     def key(self) -> CopyKey:
@@ -74,17 +75,29 @@ class FocusState:
     """The running `copies` in order of rank, and the names in URLs (`url_names.py`).
 
     `running` has the names that may have a URL, earliest first. `known` has each user's running and stopped names.
+    `applications` maps the names of each user's running and stopped copies to the application's own name, such as
+    `fix.shop` to `shop`, or to "" if no command has reported that.
     """
 
     copies: list[RankedCopy] = field(default_factory=list)
     running: list[NameOwner] = field(default_factory=list)
     known: dict[int, list[str]] = field(default_factory=dict)
+    applications: dict[int, dict[str, str]] = field(default_factory=dict)
 
     def find(self, key: CopyKey | None) -> RankedCopy | None:
         return next((copy for copy in self.copies if copy.key == key), None)
 
     def remember(self, uid: int, names: Iterable[str]) -> None:
         self.known[uid] = _latest(self.known.get(uid, []), names)
+
+    def remember_applications(self, uid: int, applications: Mapping[str, str]) -> None:
+        """Record the application of each name, unless it is "" and one is known. Stopped copies are forgotten first."""
+        merged = self.applications.setdefault(uid, {})
+        merged |= {name: application or merged.get(name, "") for name, application in applications.items()}
+        if (excess := len(merged) - MAX_REMEMBERED) > 0:
+            in_use = {*applications, *(name for copy in self.copies if copy.uid == uid for name in copy.names)}
+            for name in sorted(merged, key=in_use.__contains__)[:excess]:
+                del merged[name]
 
     def set_running(self, owners: Iterable[NameOwner]) -> None:
         """Replace the running names. Those that were running before keep their order, and come first."""
@@ -146,7 +159,13 @@ class FocusState:
         ]
         known = [[uid, list(names)] for uid, names in self.known.items()]
         running = [list(owner) for owner in self.running]
-        return {"copies": copies, "labels": self.url_names().labels, "known": known, "running": running}
+        return {
+            "copies": copies,
+            "labels": self.url_names().labels,
+            "known": known,
+            "running": running,
+            "applications": [[uid, dict(names)] for uid, names in self.applications.items()],
+        }
 
     @classmethod
     def from_document(cls, document: dict[str, Any] | None) -> FocusState:
@@ -159,13 +178,22 @@ class FocusState:
                 places=[PublishedSocket(*place) for place in copy["places"]],
                 forwarded=dict(copy["forwarded"]),
                 taken=dict(copy["taken"]),
+                has_page_notice=copy.get("has_page_notice", False),
             )
             for copy in document["copies"]
         ]
         known = {uid: list(names) for uid, names in document["known"]}
-        if "running" not in document:
-            return cls(copies, _running_by_labels(document["labels"], known), known)
-        return cls(copies, [NameOwner(*owner) for owner in document["running"]], known)
+        if "running" in document:
+            running = [NameOwner(*owner) for owner in document["running"]]
+        else:
+            running = _running_by_labels(document["labels"], known)
+        if "applications" in document:
+            applications = {uid: dict(names) for uid, names in document["applications"]}
+        else:  # up to 0.8.0, any stopped name may be a copy's
+            applications = {
+                uid: {name: "" for name in names if (name, uid) not in running} for uid, names in known.items()
+            }
+        return cls(copies, running, known, applications)
 
 
 def _running_by_labels(labels: dict[str, str], known: dict[int, list[str]]) -> list[NameOwner]:

@@ -31,6 +31,10 @@ _REASONS = {
     431: "Request Header Fields Too Large",
     503: "Service Unavailable",
 }
+_BROWSE_ADVICE = (
+    "If an application expects this address, run `appswitch app browse` in its folder. That opens a window whose "
+    "localhost is the application's."
+)
 
 _METHOD = rb"[!#$%&'*+.^_`|~0-9A-Za-z-]++"
 _REQUEST_LINE = re.compile(rb"[\r\n]*+" + _METHOD + rb" [^\x00-\x20]++ HTTP/1\.[0-9]\r?(?=\n)")
@@ -95,14 +99,15 @@ def is_local(host: str) -> bool:
 
 
 class HttpError(NamedTuple):
-    """An error response. With `urls`, even if there are none, it is an HTML page."""
+    """An error response. With `urls`, even if there are none, it is an HTML page, which ends with the `advice`."""
 
     status: int
     text: str
     urls: Sequence[str] | None = None
+    advice: str = ""
 
     def encode(self, *, with_body: bool = True) -> bytes:
-        body = (f"AppSwitch: {self.text}\n" if self.urls is None else _page(self.text, self.urls)).encode()
+        body = (f"AppSwitch: {self.text}\n" if self.urls is None else _page(self.text, self.urls, self.advice)).encode()
         head = (
             f"HTTP/1.1 {self.status} {_REASONS[self.status]}\r\n"
             f"Content-Type: text/{'plain' if self.urls is None else 'html'}; charset=utf-8\r\n"
@@ -115,32 +120,44 @@ class HttpError(NamedTuple):
         return head.encode() + (body if with_body else b"")
 
 
-def _page(text: str, urls: Sequence[str]) -> str:
+def _page(text: str, urls: Sequence[str], advice: str) -> str:
     """Return an HTML page with so little markup that it can also be read in a terminal."""
     items = "".join(f'<li><a href="{url}">{url}</a>\n' for url in map(_escape, urls))
     return (
         '<!DOCTYPE html><html lang="en"><title>AppSwitch: not found</title>\n'
         "<style>html{color-scheme:light dark;font:17px/1.7 system-ui;max-width:40em;margin:12vh auto}</style>\n"
-        f"<h1>Not found</h1>\n<p>AppSwitch: {_escape(text)}\n" + (f"<ul>\n{items}</ul>\n" if items else "")
+        f"<h1>Not found</h1>\n<p>AppSwitch: {_escape(text)}\n"
+        + (f"<ul>\n{items}</ul>\n" if items else "")
+        + (f"<p>{_escape(advice)}\n" if advice else "")
     )
 
 
 def unknown_host(host: str, urls: Iterable[Url]) -> HttpError:
     """Return a 404 that lists the URLs of the port, except to a page of another origin."""
     if not is_local(host):
-        return HttpError(404, "This port does not serve that host: use http://NAME.localhost.", ())
+        return HttpError(404, "This port does not serve that host: use http://NAME.localhost.", (), _BROWSE_ADVICE)
     listed = sorted(map(str, urls))
     text = "None of your applications is open here." if is_plain(host) else f"No program is open at {host}."
     if len(listed) > MAX_LISTED:
         text += f" This port serves these, and {len(listed) - MAX_LISTED} more that `appswitch services` lists:"
     elif listed:
         text += " This port serves:"
-    return HttpError(404, text, listed[:MAX_LISTED])
+    return HttpError(404, text, listed[:MAX_LISTED], _BROWSE_ADVICE)
 
 
 def part_is_down(name: str) -> HttpError:
     advice = "retry, see `appswitch app ps`, or choose another copy with `appswitch app focus`"
     return HttpError(503, f"{name} has the focus, but its part at this port is not running: {advice}.")
+
+
+def page_is_down(name: str) -> HttpError:
+    advice = "run `appswitch app up` in its folder"
+    return HttpError(503, f"A page of {name} has made this request, but that copy is not running: {advice}.")
+
+
+def page_lacks_port(name: str, port: int) -> HttpError:
+    advice = "see `appswitch app ps`, add the port to a part's `open`, or use `appswitch app browse`"
+    return HttpError(503, f"A page of {name} has made this request, but its port {port} is not open now: {advice}.")
 
 
 def not_listening(name: str, ports: Iterable[int]) -> HttpError:

@@ -135,6 +135,7 @@ class CopyPlacement:
             has_default_switch=not switches.is_named(values),
             has_default_name=has_default_name,
             is_sandboxed=plan.sandbox is not None,
+            application=plan.application,
         )
         return Wanted(plan.name, plan.file, origin, may_leave_sandbox=values.flag("--no-sandbox"))
 

@@ -14,7 +14,7 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReserveNames
-from appswitch.features.apps import discovery, readiness
+from appswitch.features.apps import discovery, readiness, state
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.host_ports import in_use
 from appswitch.features.apps.plan import Plan
@@ -80,7 +80,7 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
                     "the running switch is too old for exclusive ports, so parts that take the same port share it: run "
                     "`appswitch up --upgrade`, then restart the application"
                 )
-        _reserve_names(switch.run_dir)
+        _report_names(switch.run_dir, plan)
         return switch.run_dir
 
 
@@ -98,11 +98,22 @@ def warn_if_unchosen(values: Values, plan: Plan, run_dir: RunDir) -> None:
     )
 
 
-def _reserve_names(run_dir: RunDir) -> None:
-    """Send the names of earlier copies to the switch, or a new one would treat `fix.shop` as a subdomain of `shop`."""
-    records = [record for _, record in discovery.copies(os.environ, [run_dir], other_defaults=False)]
-    labels = [*(record.name for record in records), *(row.label for record in records for row in record.parts)]
-    names = {label.partition("/")[0] for label in labels}  # "shop" of "shop/api"
-    if subdomains := sorted(name for name in names if "." in name):
-        with suppress(client.Unsupported, client.Refused):  # a switch up to 0.3.0 has no subdomains
-            client.request(run_dir, ReserveNames(names=subdomains[:MAX_REMEMBERED]))
+def _report_names(run_dir: RunDir, plan: Plan) -> None:
+    """Send the switch the names of this copy and of earlier ones, each with its application.
+
+    A new switch would otherwise treat `fix.shop` as a subdomain of `shop`, and send its pages' requests to `shop`.
+    """
+    earlier: dict[str, str] = {}
+    in_use: dict[str, str] = {}  # by another file, so that the plan is about to be refused
+    for copy, record in discovery.copies(os.environ, [run_dir], other_defaults=False):
+        origin = state.read_origin(copy.path)
+        names = [record.name, *(row.label.partition("/")[0] for row in record.parts)]  # "shop" of "shop/api"
+        applications = dict.fromkeys(names, origin.application if origin else "")
+        earlier |= applications
+        if record.file != plan.file and not applications.keys().isdisjoint(plan.hosts) and copy.has_runner():
+            in_use |= applications
+    subdomains = sorted(name for name in earlier if "." in name)
+    reported = list((earlier | dict.fromkeys(plan.hosts, plan.application) | in_use).items())
+    request = ReserveNames(names=subdomains[:MAX_REMEMBERED], applications=dict(reported[-MAX_REMEMBERED:]))
+    with suppress(client.Unsupported, client.Refused):  # a switch up to 0.3.0 has no subdomains
+        client.request(run_dir, request)

@@ -138,7 +138,8 @@ class Planner:
         options += [f"--host-port={ports}" for ports in root.host_ports]
         options += _as_arguments(root.outbound().options())
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
-        return Plan(root.host, self._file, parts, source.dotenv | source.document.env, [*options, TRANSPORT_OPTION])
+        env = source.dotenv | source.document.env
+        return Plan(root.host, self._file, parts, env, [*options, TRANSPORT_OPTION], application=source.name)
 
     def _add_file(self, scope: _Scope) -> list[str]:
         """Add the parts of a file and of its includes, and return their keys."""

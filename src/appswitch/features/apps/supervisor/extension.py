@@ -68,3 +68,5 @@ class Applications(SupervisorExtension):
             self._focus.barrier.on_answer(child, message.request)
         elif isinstance(message, messages.Listening):
             self._program_ports.on_listening(child, message)
+        elif isinstance(message, messages.PageUsesLocalhost):
+            self._focus.on_page_request(message)

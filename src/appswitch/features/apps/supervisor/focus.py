@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 
+from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import InheritRank, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
@@ -24,7 +25,7 @@ from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
-from appswitch.model.apps import app_tags
+from appswitch.model.apps import app_tags, page_routing
 from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, Rank, RankedCopy
 from appswitch.model.apps.url_names import NameOwner, UrlNames
 from appswitch.model.identity import Refusal, check_name
@@ -43,6 +44,7 @@ log = logging.getLogger("appswitch.supervisor")
 #: Seconds until a failed update is tried again.
 _RETRY_DELAY = 1.0
 _MAX_DIGEST_LENGTH = 64
+_MAX_NAME_LENGTH = 253
 
 
 class Focus:
@@ -102,6 +104,9 @@ class Focus:
 
     def reserve_names(self, client: ControlClient, request: ReserveNames) -> None:
         self._state.remember(client.uid, [check_name(name) for name in request.names[:MAX_REMEMBERED]])
+        reported = list(request.applications.items())[-MAX_REMEMBERED:]
+        applications = {check_name(name): application[:_MAX_NAME_LENGTH] for name, application in reported}
+        self._state.remember_applications(client.uid, applications)
         self.update()
         self._context.control.reply(client, {"ok": True})
 
@@ -128,6 +133,18 @@ class Focus:
     def on_change(self, entries: list[ProgramEntry]) -> None:
         """Handle the start or exit of programs."""
         if any(entry.copy or entry.declared_ports for entry in entries):
+            self.update()
+
+    def on_page_request(self, message: messages.PageUsesLocalhost) -> None:
+        """Have a copy's output say that its page uses localhost, once for as long as the copy runs."""
+        copy = self._state.find((message.uid, message.file))
+        if copy is None or copy.has_page_notice:
+            return
+        programs = (entry for entry in self._context.registry.attached() if entry.copy == copy.key)
+        if (entry := max(programs, key=partial(_fitness_for_notice, message.page_port), default=None)) is not None:
+            notice = messages.Notice(entry.number, page_routing.notice(message.host_port))
+            self._context.children.send(self._context.roles.workers[entry.worker], notice, entry.number)
+            copy.has_page_notice = True
             self.update()
 
     def _on_policy(self, watcher: changes.Watcher, _events: int) -> None:
@@ -189,6 +206,7 @@ class Focus:
             names = [entry.identity.name or "" for entry in entries]
             copy.remember(names, (place for item in items for place in item.places()))
             state.remember(copy.uid, names)
+            state.remember_applications(copy.uid, dict.fromkeys(copy.names, ""))
             managed = [entry for entry in entries if app_tags.MANAGED in dict(entry.identity.tags)]
             if managed and key not in self._runners:
                 with suppress(OSError):  # it has exited
@@ -280,6 +298,12 @@ class Focus:
         for client in waiting:
             if client in self._context.control:  # it is still connected
                 self._context.control.finish(client, reply)
+
+
+def _fitness_for_notice(page_port: int, entry: ProgramEntry) -> tuple[bool, bool, bool]:
+    """Prefer a part that serves the page, then any part that has a port, to a command of `app run`."""
+    ports = {place.host_port for place in entry.places}
+    return app_tags.MANAGED in dict(entry.identity.tags), page_port in ports, bool(ports)
 
 
 def _call(function: Callable[[], None], _status: object) -> None:

@@ -5,6 +5,9 @@ of the client's own user, or else to that user's program of `--forward`. The sup
 Every worker with a program that holds it accepts there, for all names. No data is consumed, so the program reads the
 whole request. A client that cannot be delivered gets an HTTP error.
 
+A page's request to plain `localhost` leads to that page's copy instead (`model/apps/page_routing.py`). The headers that
+name the page follow Host, so the worker waits for the end of the head if any page could change the result.
+
 The clients of a server whose queue is full wait in the worker. The kernel cannot hold them back, because that would
 delay the clients of the port's other names too.
 
@@ -31,10 +34,13 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from appswitch.channel import messages
+from appswitch.channel.codec import Message
 from appswitch.features.apps.worker import focus_mark
 from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
+from appswitch.features.apps.worker.page_reports import PageReports
 from appswitch.features.apps.worker.waiting_clients import (
     HANGUP,
+    HEAD_PAUSE,
     MAX_LEARNED,
     MORE_DATA,
     PAUSE,
@@ -51,6 +57,8 @@ from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.apps import opening, opening_http, opening_tls
 from appswitch.model.apps.opening_http import BadRequest, HttpError, NoHost, host_of
+from appswitch.model.apps.page_requests import Page, read_head
+from appswitch.model.apps.page_routing import PageRoute
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import Service
 from appswitch.peer.handoff import ConnectionAddresses
@@ -70,6 +78,7 @@ class _Client:
     port: int
     host_port: int
     host: str = ""  # stays empty unless HTTP or TLS names one
+    page: Page | None = None  # only for an HTTP request to plain `localhost`
     is_web: bool = False  # it speaks HTTP or TLS, so it may be a browser
     is_tls: bool = False
     wants_body: bool = True
@@ -97,7 +106,7 @@ class OpenedPorts(WorkerExtension):
 
     provides = ProgramFeature.OPENED_PORTS
 
-    def __init__(self, worker: Worker, _supervisor: SupervisorLink) -> None:
+    def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker = worker
         self._events = worker.events
         #: Each port's acceptor, and the programs that have opened it.
@@ -106,6 +115,7 @@ class OpenedPorts(WorkerExtension):
         self._queued: _Stage = {}
         self._refused = RefusedClients(worker.events)
         self._targets = OpenedTargets(worker.table)
+        self._page_reports = PageReports(worker, supervisor)
         #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
         self._speaks_first = BoundedDict[int, bool](MAX_LEARNED, evict_all=True)
 
@@ -118,6 +128,9 @@ class OpenedPorts(WorkerExtension):
 
     def detach(self, program: TrappedProgram) -> None:
         self._forget(program.number)
+
+    def on_message(self, message: Message) -> None:
+        self._page_reports.on_message(message)
 
     def _add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
         """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
@@ -175,13 +188,21 @@ class OpenedPorts(WorkerExtension):
     def _start_reading(self, client: _Client) -> None:
         """Wait for a client's header. At the limit, the oldest client times out early, so idle ones block nobody."""
         if len(self._reading) >= reading_limit():
-            self._close(next(iter(self._reading)))
+            self._on_timeout(next(iter(self._reading)))
         self._reading[client] = None
         self._start_timeout(client)
 
     def _start_timeout(self, client: _Client) -> None:
         self._events.cancel(client.timer)
-        client.timer = self._events.call_later(TIMEOUT, lambda: self._close(client))
+        client.timer = self._events.call_later(HEAD_PAUSE if client.host else TIMEOUT, lambda: self._on_timeout(client))
+
+    def _on_timeout(self, client: _Client) -> None:
+        """Route a client that has named a host by what it has sent so far, and close any other."""
+        if client.host:
+            self._leave(client)
+            self._route(client)
+        else:
+            self._close(client)
 
     def _leave(self, client: _Client) -> None:
         for stage in (self._reading, self._queued):
@@ -220,16 +241,28 @@ class OpenedPorts(WorkerExtension):
             return True
         if host is not None:
             client.host = host
-            self._leave(client)
-            self._route(client)
-        elif events & HANGUP and not client.is_web and self._focused(client):
+            return self._on_host(client, data, events)
+        if events & HANGUP and not client.is_web and self._focused(client):
             self._on_other_protocol(client)
         elif events & HANGUP:
             self._refuse(client, HttpError(400, "The request ended before its Host header: send a complete one."))
         elif events:
             self._events.cancel(client.pause_timer)
             client.pause_timer = self._events.call_later(PAUSE, lambda: self._on_pause(client))
-        return host is not None or bool(events & HANGUP)
+        return bool(events & HANGUP)
+
+    def _on_host(self, client: _Client, data: bytes, events: int) -> bool:
+        """Route a client that has named a host. Returns False if the rest of its head is needed first."""
+        if not client.is_tls and opening_http.is_plain(client.host):
+            client.page, is_final = read_head(data)
+            may_grow = not is_final and not events & HANGUP
+            if may_grow and self._targets.depends_on_page(client.host_port, self._user(client)):
+                self._drop_stand_in(client)
+                self._start_timeout(client)
+                return False
+        self._leave(client)
+        self._route(client)
+        return True
 
     # other protocols --------------------------------------------------------------------------------
 
@@ -299,7 +332,7 @@ class OpenedPorts(WorkerExtension):
         assert client.stand_in is not None
         data = unread(client.stand_in.sock)
         listeners = client.stand_in.listeners
-        if data is None or self._peek(client, events=0):
+        if data is None or self._peek(client, events=0) or client.host:
             return
         if not data or data.startswith(b"HTTP/") or client.is_web:  # the server has given up on an idle connection
             self._close(client)
@@ -334,6 +367,23 @@ class OpenedPorts(WorkerExtension):
         return opening_http.unknown_host(client.host, urls)
 
     def _route(self, client: _Client) -> None:
+        if client.page and (route := self._targets.page_route(client.page, client.host_port, self._user(client))):
+            self._route_by_page(client, client.page, route)
+        else:
+            self._route_by_host(client)
+
+    def _route_by_page(self, client: _Client, page: Page, route: PageRoute) -> None:
+        """Deliver a client to its page's copy, or refuse it. It gets no mark, so it stays open when the focus moves."""
+        if route.copy is None:
+            self._refuse(client, opening_http.page_is_down(route.name))
+            return
+        self._page_reports.report(route.copy, page.port, client.host_port)
+        if (service := self._targets.for_page(route.copy, client.host_port)) is None:
+            self._refuse(client, opening_http.page_lacks_port(route.name, client.host_port))
+        else:
+            self._route_to(client, service)
+
+    def _route_by_host(self, client: _Client) -> None:
         if not client.host or opening_http.is_plain(client.host):
             service = self._focused(client)
             if client.is_web:
@@ -345,7 +395,10 @@ class OpenedPorts(WorkerExtension):
         service = service or self._targets.unnamed(client.host, client.host_port, self._user(client))
         if service is None:
             self._refuse(client, self._error_without_service(client))
-            return
+        else:
+            self._route_to(client, service)
+
+    def _route_to(self, client: _Client, service: OpenedService) -> None:
         rows = self._targets.listeners(service)
         allowed = self._worker.flows.admit_outsider(client.address, rows)
         if rows and not allowed:

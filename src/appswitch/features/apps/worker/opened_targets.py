@@ -1,4 +1,4 @@
-"""Finds the programs behind an opened or forwarded port of the host, by a URL's name or by the focus."""
+"""Finds the programs behind an opened or forwarded port of the host, by a URL's name, by a page or by the focus."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from appswitch.model.apps import app_tags, focus, url_names
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.forwarding import UserPort
 from appswitch.model.apps.opening import Opening, Url
+from appswitch.model.apps.page_requests import Page
+from appswitch.model.apps.page_routing import PageRoute, PageRoutes
 from appswitch.model.identity import Identity
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
@@ -53,6 +55,7 @@ class OpenedTargets:
         self._programs: dict[UserPort, OpenedService] = {}
         self._winners: dict[tuple[int, int], RankedCopy] = {}
         self._names = FocusState().url_names()
+        self._pages = PageRoutes(FocusState())
 
     def _refresh(self) -> None:
         if (version := self._table.openings_version()) == self._version:
@@ -63,6 +66,7 @@ class OpenedTargets:
         self._version = version
         self._winners = state.winners()
         self._names = state.url_names()
+        self._pages = PageRoutes(state)
         records = self._table.programs()
         self._programs = {
             (uid, port): _program_service(number, records[number], port)
@@ -131,11 +135,31 @@ class OpenedTargets:
             return None
         if (copy := self._winners.get((uid, host_port))) is None:
             return self._programs.get((uid, host_port))
+        return next(self._services_of(copy, host_port), OpenedService(copy.name, []))
+
+    def page_route(self, page: Page | None, host_port: int, uid: int | None) -> PageRoute | None:
+        """Return the route of a page's request to plain `localhost`, or None if it follows the focus."""
+        self._refresh()
+        return None if page is None or uid is None else self._pages.route(page, host_port, uid)
+
+    def depends_on_page(self, host_port: int, uid: int | None) -> bool:
+        """Return whether a user's request to plain `localhost` at this port may go elsewhere because of its page."""
+        self._refresh()
+        return uid is not None and self._pages.depends_on_page(host_port, uid)
+
+    def for_page(self, copy: RankedCopy, host_port: int) -> OpenedService | None:
+        """Return what a copy's pages reach at a port, which is only what the focus or one of its URLs leads to."""
+        self._refresh()
+        has_focus = self._winners.get((copy.uid, host_port)) == copy
+        services = self._services_of(copy, host_port)
+        return next((service for service in services if has_focus or service.name in self._names), None)
+
+    def _services_of(self, copy: RankedCopy, host_port: int) -> Iterator[OpenedService]:
+        """Yield a copy's programs at a port by name, starting with its outermost virtual host."""
         for index in (self._opened, self._forwarded):
             for name, targets in sorted(index.get(host_port, {}).items(), key=lambda item: (len(item[0]), item[0])):
                 if own := [target for target in targets if target.copy == copy.key]:
-                    return OpenedService(name, own)
-        return OpenedService(copy.name, [])
+                    yield OpenedService(name, own)
 
     def unnamed(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
         """Return the user's program of `--forward` for a host that selects no name, unless it may be a URL."""

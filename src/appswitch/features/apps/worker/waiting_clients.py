@@ -24,6 +24,8 @@ MAX_REFUSED = 256
 SILENCE = 0.1
 #: Seconds until a few words without an end count as another protocol.
 PAUSE = 0.5
+#: Seconds of silence after which a request that has named plain `localhost` is routed without the rest of its head.
+HEAD_PAUSE = 2.0
 #: The maximum number of listeners whose protocol is remembered.
 MAX_LEARNED = 4096
 #: Edge-triggered, because bytes that were only peeked at keep a socket readable.
