@@ -115,6 +115,7 @@ def test_the_rest_of_a_head_is_awaited_only_where_it_matters(new_laptop):
     laptop.folder("shop", SHOP).app("up", "-d")
     started = time.monotonic()
     assert laptop.say(9001, START) == f"shop {START.decode()}"
+    assert "close" not in laptop.say(9001, START + b"Sec-Fetch-Site: cross-site\r\n\r\n")
     assert time.monotonic() - started < HEAD_PAUSE
     laptop.folder("fix", SHOP).app("up", "-d", "--as", "fix.shop")
 
@@ -133,6 +134,13 @@ def test_the_rest_of_a_head_is_awaited_only_where_it_matters(new_laptop):
     assert in_pieces(START, page, b"Sec-Fetch-Mode: navigate\r\n\r\n") == "shop"
     cookie = "Cookie: " + "x" * 40_000
     assert (ask(laptop, origin("fix-shop"), cookie), ask(laptop, cookie)) == ("fix.shop", "shop")
+
+    # A request that hides its page is made the last of its connection, and keeps its body.
+    hidden = START + b"Sec-Fetch-Site: cross-site\r\n"
+    with laptop.connect(9001) as sock:
+        sock.sendall(hidden + b"Connection: keep-alive\r\n\r\nbody")
+        sock.shutdown(socket.SHUT_WR)
+        assert sock.makefile("rb").read().replace(b"shop ", b"") == hidden + b"Connection: close\r\n\r\nbody"
 
     # Clients that never end their head are served too, and other protocols do not wait.
     paused, closed = laptop.connect(9001), laptop.connect(9001)

@@ -8,7 +8,7 @@ from appswitch.model.apps import focus, opening_http
 from appswitch.model.apps.focus import FocusState, RankedCopy
 from appswitch.model.apps.opening import Opening
 from appswitch.model.apps.opening_http import MAX_HEAD
-from appswitch.model.apps.page_requests import Head, Page, read_head
+from appswitch.model.apps.page_requests import Head, Page, closing_head, read_head
 from appswitch.model.apps.page_routing import PageRoutes
 from appswitch.model.apps.url_names import NameOwner, url_host
 
@@ -66,6 +66,18 @@ def test_the_page_of_a_request(headers, page):
 def test_a_navigation_has_no_page(method, headers):
     assert read_head(request(headers[0], method=method)).page == FIX
     assert read_head(request(*headers, method=method)).page is None
+
+
+def test_a_request_that_hides_its_page_can_be_made_the_last_of_its_connection():
+    cross_site, style_sheet = "Sec-Fetch-Site: cross-site", "Referer: http://localhost:5173/main.css"
+    assert all(read_head(request(cross_site, header)).hides_page for header in ("Origin: null", style_sheet))
+    others = [REFERER, "Origin: https://example.com", "Upgrade: websocket", "Sec-Fetch-Mode: navigate"]
+    assert not any(read_head(request(cross_site, header)).hides_page for header in others)
+    assert not read_head(request("Sec-Fetch-Site: same-origin")).hides_page
+    assert not read_head(request(cross_site)[:-2]).hides_page
+    for headers in (["Connection: keep-alive", cross_site], [cross_site, "connection: keep-alive"], [cross_site]):
+        head = request(*headers)
+        assert closing_head(head + b"\nConnection: body") == (len(head), request(cross_site, "Connection: close"))
 
 
 def test_only_complete_lines_within_the_limit_count():

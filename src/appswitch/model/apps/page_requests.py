@@ -12,6 +12,7 @@ from typing import NamedTuple
 from appswitch.model.apps.opening_http import MAX_HEAD
 
 _END = re.compile(rb"\n\r?\n")
+_CONNECTION = re.compile(rb"\nconnection:[^\n]*", re.IGNORECASE)
 _PAGE_URL = re.compile(rb"(https?)://([0-9a-z_.-]{1,245}\.localhost)\.?(?::([0-9]{1,5}))?(?:[/?#].*)?", re.DOTALL)
 _DEFAULT_PORTS = {b"http": 80, b"https": 443}
 #: The values of Sec-Fetch-Dest whose response becomes a document.
@@ -26,10 +27,14 @@ class Page(NamedTuple):
 
 
 class Head(NamedTuple):
-    """What the head of a request says so far. Once `is_final` is true, more bytes do not change `page`."""
+    """What the head of a request says so far. Once `is_final` is true, more bytes do not change it.
+
+    `hides_page` is true for the complete head of a request that a page of another site has made without naming itself.
+    """
 
     page: Page | None
     is_final: bool
+    hides_page: bool = False
 
 
 def read_head(data: bytes) -> Head:
@@ -41,8 +46,19 @@ def read_head(data: bytes) -> Head:
     for line in lines:
         name, _, value = line.partition(b":")
         headers.setdefault(name, value.strip(b" \t\r"))
-    page = None if _is_navigation(request_line, headers) else _page(headers)
-    return Head(page, is_full or end is not None)
+    is_final = is_full or end is not None
+    if _is_navigation(request_line, headers):
+        return Head(None, is_final)
+    page = _page(headers)
+    return Head(page, is_final, hides_page=page is None and end is not None and _may_be_from_page(headers))
+
+
+def closing_head(data: bytes) -> tuple[int, bytes]:
+    """Return the size of a request's complete head, and that head with `Connection: close`. Else return 0 and b""."""
+    start = len(data) - len(data.lstrip(b"\r\n"))
+    if (end := _END.search(data, start)) is None:
+        return 0, b""
+    return end.end(), _CONNECTION.sub(b"", data[: end.start()]) + b"\nConnection: close\r\n\r\n"
 
 
 def _is_navigation(request_line: bytes, headers: dict[bytes, bytes]) -> bool:
@@ -53,6 +69,12 @@ def _is_navigation(request_line: bytes, headers: dict[bytes, bytes]) -> bool:
         return headers[b"sec-fetch-mode"].endswith(b"navigate")
     is_from_script = b"origin" in headers and not request_line.startswith(b"post ")  # a form sends Origin too
     return headers.get(b"accept", b"").startswith(b"text/html") and not is_from_script
+
+
+def _may_be_from_page(headers: dict[bytes, bytes]) -> bool:
+    """Return whether a browser has made a request for an unknown site. A Referer may only be that of a style sheet."""
+    is_anonymous = headers.get(b"origin", b"null") == b"null"
+    return is_anonymous and headers.get(b"sec-fetch-site") == b"cross-site" and b"upgrade" not in headers
 
 
 def _page(headers: dict[bytes, bytes]) -> Page | None:

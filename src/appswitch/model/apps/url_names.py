@@ -78,7 +78,7 @@ class UrlNames:
             if label not in self.labels or (name == label and uid in self._users[self.labels[label]]):
                 self.labels[label] = name
 
-    def __contains__(self, name: str) -> bool:
+    def __contains__(self, name: object) -> bool:
         return name in self._users
 
     @cached_property

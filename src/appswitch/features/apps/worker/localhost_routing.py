@@ -35,7 +35,7 @@ from typing import Any, NamedTuple
 
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
-from appswitch.features.apps.worker import focus_mark
+from appswitch.features.apps.worker import focus_mark, single_requests
 from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
 from appswitch.features.apps.worker.page_reports import PageReports
 from appswitch.features.apps.worker.waiting_clients import (
@@ -79,6 +79,7 @@ class _Client:
     host_port: int
     host: str = ""  # stays empty unless HTTP or TLS names one
     page: Page | None = None  # only for an HTTP request to plain `localhost`
+    hides_page: bool = False  # the next request on its connection may name one
     is_web: bool = False  # it speaks HTTP or TLS, so it may be a browser
     is_tls: bool = False
     wants_body: bool = True
@@ -254,7 +255,7 @@ class OpenedPorts(WorkerExtension):
     def _on_host(self, client: _Client, data: bytes, events: int) -> bool:
         """Route a client that has named a host. Returns False if the rest of its head is needed first."""
         if not client.is_tls and opening_http.is_plain(client.host):
-            client.page, is_final = read_head(data)
+            client.page, is_final, client.hides_page = read_head(data)
             may_grow = not is_final and not events & HANGUP
             if may_grow and self._targets.depends_on_page(client.host_port, self._user(client)):
                 self._drop_stand_in(client)
@@ -406,7 +407,7 @@ class OpenedPorts(WorkerExtension):
             return
         if client.is_web and (new := [row.cookie for row in allowed if row.cookie not in self._speaks_first]):
             self._learn(new, speaks_first=False)
-        if (full := self._deliver(client, allowed, client.sock)) is None:  # delivered
+        if (full := self._hand_over(client, allowed)) is None:  # delivered
             self._leave(client)
         elif not service.targets:
             self._refuse_routed(client, opening_http.part_is_down(service.name))
@@ -419,6 +420,24 @@ class OpenedPorts(WorkerExtension):
         else:
             self._worker.counters.add("backlog_full")
             self._refuse_routed(client, opening_http.overloaded(service.name))
+
+    def _hand_over(self, client: _Client, rows: list[Service]) -> list[Service] | None:
+        """Deliver the client, for one request only if its next could belong to another copy. Returns as `_deliver`."""
+        splices = self._worker.splices
+        if not (client.hides_page and splices and self._targets.depends_on_page(client.host_port, self._user(client))):
+            return self._deliver(client, rows, client.sock)
+        try:
+            ours, theirs = loopback_pair()
+        except OSError:
+            return self._deliver(client, rows, client.sock)
+        if (full := self._deliver(client, rows, theirs)) is None:
+            single_requests.splice(splices, client.sock, ours)
+            self._worker.counters.add("spliced")
+            client.sock.close()
+        else:
+            ours.close()
+            theirs.close()
+        return full
 
     def _deliver(self, client: _Client, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
         """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
