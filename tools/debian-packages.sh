@@ -43,6 +43,8 @@ nmap            nmap
 lsof            lsof
 psmisc          fuser
 gdb             gdb
+delve           dlv
+tmux            tmux
 ruby            ruby
 php-cli         php
 default-jdk-headless  javac

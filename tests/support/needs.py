@@ -63,6 +63,8 @@ PACKAGES = {
     "lsof": "lsof",
     "fuser": "psmisc",
     "gdb": "gdb",
+    "dlv": "delve",
+    "tmux": "tmux",
     "ruby": "ruby",
     "php": "php-cli",
     "java": "default-jdk-headless",

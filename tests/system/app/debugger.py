@@ -20,9 +20,19 @@ class Debugger:
 
     def attach(self, file: Path, statement: str) -> None:
         """Attach, with a breakpoint at this statement."""
-        line = [text.strip() for text in file.read_text().splitlines()].index(statement) + 1
         self.ask("initialize", adapterID="debugpy")
         self._send("attach", {"justMyCode": True})  # it is answered only after the configuration
+        self.set_breakpoint(file, statement)
+
+    def listen(self, port: int) -> None:
+        """Have debugpy's adapter listen for a program that calls back."""
+        self.ask("initialize", adapterID="debugpy")
+        self._send("attach", {"listen": {"host": "127.0.0.1", "port": port}})
+        self.event("debugpyWaitingForServer")
+
+    def set_breakpoint(self, file: Path, statement: str) -> None:
+        """Wait for the program, set a breakpoint at this statement, and end the configuration."""
+        line = [text.strip() for text in file.read_text().splitlines()].index(statement) + 1
         self.event("initialized")
         [point] = self.ask("setBreakpoints", source={"path": str(file)}, breakpoints=[{"line": line}])["breakpoints"]
         assert point["verified"], point
