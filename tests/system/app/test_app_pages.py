@@ -154,7 +154,7 @@ def test_the_rest_of_a_head_is_awaited_only_where_it_matters(new_laptop):
     assert paused.recv(100) == b"shop " + START
 
 
-def test_a_page_never_reaches_another_copy_of_its_application(new_laptop, python):
+def test_a_page_never_reaches_another_copy_of_its_application(new_laptop, hosts):
     laptop = new_laptop(modes.MODES[1])
     host = laptop.host
     host.up()
@@ -168,6 +168,7 @@ def test_a_page_never_reaches_another_copy_of_its_application(new_laptop, python
         modes.ORDINARY,
         {"APPSWITCH_APP": "tool"},
     )
+    hosts.callback(tool.stop)
     wait_until(lambda: laptop.say(7000, START + b"\r\n").endswith("tool"), lambda: f"the forwarded port: {tool}")
 
     def check(refusal):
@@ -229,14 +230,18 @@ def test_a_page_gives_no_access_beyond_its_copys_url(new_laptop):
     assert (ask(laptop, page)[:3], ask(laptop, host="fix-shop.localhost")[:3], ask(laptop)) == ("403", "403", "shop")
 
 
-@pytest.mark.extended
-def test_the_page_of_a_confined_copy_reaches_it(new_laptop):
+@pytest.mark.security
+def test_a_confined_copy_answers_for_localhost_only_with_the_focus(new_laptop):
     sandboxes()
     laptop = new_laptop(modes.MODES[1])
     laptop.host.up()
     _, fix = two_copies(laptop, "--sandbox", "--read", laptop.server.split()[-1])
-    assert ask(laptop, origin("fix-shop")) == "fix.shop"
+    refusal = ask(laptop, origin("fix-shop"))
+    assert (refusal[:3], "`appswitch app browse`" in refusal) == ("403", True)
+    assert ask(laptop, host="fix-shop.localhost") == "fix.shop"
     wait_until(lambda: notices(fix), lambda: "the notice")
+    fix.app("focus")
+    assert (ask(laptop, origin("fix-shop")), ask(laptop, origin("shop"))) == ("fix.shop", "shop")
 
 
 def test_copies_of_a_released_version_are_kept_apart_without_a_restart(new_laptop, appswitch_command, public):

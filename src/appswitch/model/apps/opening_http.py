@@ -160,6 +160,11 @@ def page_lacks_port(name: str, port: int) -> HttpError:
     return HttpError(503, f"A page of {name} has made this request, but its port {port} is not open now: {advice}.")
 
 
+def page_is_confined(name: str) -> HttpError:
+    advice = "use `appswitch app browse`, or give it the focus with `appswitch app focus`"
+    return HttpError(403, f"A page of {name} has made this request, but a confined copy cannot be localhost: {advice}.")
+
+
 def not_listening(name: str, ports: Iterable[int]) -> HttpError:
     listed = " or ".join(map(str, sorted(set(ports))))
     return HttpError(503, f"{name} does not listen on its port {listed} now, or is drained: retry, or see its output.")

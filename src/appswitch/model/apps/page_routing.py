@@ -81,8 +81,8 @@ class PageRoutes:
 def notice(port: int) -> str:
     """Return the sentence that tells a user that a copy's page uses plain `localhost`."""
     return (
-        f"a page of this copy uses localhost:{port}. An ordinary browser can send such requests to another copy, as it "
-        "does with links and redirects: `appswitch app browse` opens a window whose localhost is this copy's"
+        f"a page of this copy uses localhost:{port}, which in an ordinary browser does not always lead to this copy: "
+        "`appswitch app browse` opens a window where it does"
     )
 
 

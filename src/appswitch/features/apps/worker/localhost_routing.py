@@ -381,6 +381,8 @@ class OpenedPorts(WorkerExtension):
         self._page_reports.report(route.copy, page.port, client.host_port)
         if (service := self._targets.for_page(route.copy, client.host_port)) is None:
             self._refuse(client, opening_http.page_lacks_port(route.name, client.host_port))
+        elif not self._targets.may_act_as_localhost(route.copy, service, client.host_port):
+            self._refuse(client, opening_http.page_is_confined(route.name))
         else:
             self._route_to(client, service)
 

@@ -24,6 +24,7 @@ class _Target(NamedTuple):
     copy: CopyKey | None
     opening: Opening
     only_user: int | None  # the one user that it admits, or None for all
+    is_sandboxed: bool = False
 
 
 class OpenedService(NamedTuple):
@@ -78,13 +79,14 @@ class OpenedTargets:
             tags = app_tags.pairs(record["tags"])
             key = focus.key_of(record["uid"], tags)
             is_private = app_tags.PRIVATE in dict(tags)
+            is_sandboxed = bool(record["options"].get("sandbox"))
             ports = copy.forwarded if key and (copy := state.find(key)) else {}
             openings = [(self._opened, Opening(*item)) for item in record["options"].get("open", ())]
             openings += [(self._forwarded, Opening(port, port)) for port in ports if ports[port] == name]
             for index, opening in openings:
                 targets = index.setdefault(opening.host_port, {}).setdefault(name, [])
                 only_user = record["uid"] if is_private or index is self._forwarded else None
-                targets.append(_Target(number, pack(record["vip"]), key, opening, only_user))
+                targets.append(_Target(number, pack(record["vip"]), key, opening, only_user, is_sandboxed))
         self._url_targets = {port: dict(services) for port, services in self._opened.items()}
         for port, name in _ports_of_stopped_parts(state, self._opened):
             self._url_targets.setdefault(port, {}).setdefault(name, [])
@@ -149,10 +151,21 @@ class OpenedTargets:
 
     def for_page(self, copy: RankedCopy, host_port: int) -> OpenedService | None:
         """Return what a copy's pages reach at a port, which is only what the focus or one of its URLs leads to."""
-        self._refresh()
-        has_focus = self._winners.get((copy.uid, host_port)) == copy
+        has_focus = self._has_focus(copy, host_port)
         services = self._services_of(copy, host_port)
         return next((service for service in services if has_focus or service.name in self._names), None)
+
+    def may_act_as_localhost(self, copy: RankedCopy, service: OpenedService, host_port: int) -> bool:
+        """Return whether a copy's programs may answer for plain `localhost`. Confined ones need the focus for that.
+
+        They would get the browser's cookies for it. Firefox also reuses a page's connection for a frame, so they could
+        run scripts in the origin of the copy that has the focus.
+        """
+        return self._has_focus(copy, host_port) or not any(target.is_sandboxed for target in service.targets)
+
+    def _has_focus(self, copy: RankedCopy, host_port: int) -> bool:
+        self._refresh()
+        return (winner := self._winners.get((copy.uid, host_port))) is not None and winner.key == copy.key
 
     def _services_of(self, copy: RankedCopy, host_port: int) -> Iterator[OpenedService]:
         """Yield a copy's programs at a port by name, starting with its outermost virtual host."""
