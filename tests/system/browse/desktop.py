@@ -57,7 +57,7 @@ class Desktop:
         """Serve allowed.example and denied.example at port 7001, and `machine` at the machine's localhost:7000."""
         for name, address in (("allowed", ALLOWED), ("denied", DENIED)):
             self.lab.add_address(address)
-            self.lab.records |= dict.fromkeys([f"{name}.example", f"*.{name}.example"], [address])
+            self.lab.records |= {f"{name}.example": [address], f"*.{name}.example": [address]}
             self.serve(name, self.lab.outside, address, 7001)
         self.serve("machine", self.host.namespace, "127.0.0.1", 7000)
 

@@ -1,7 +1,7 @@
 """The dialer's process: a program of the copy that connects the proxy's clients to where they ask.
 
-Standard input is a SOCK_SEQPACKET socket, on which each message of the proxy brings one client's descriptor. The process
-exits when the proxy or the runner does. It imports everything at its start, so that an upgrade cannot affect it.
+Standard input is a SOCK_SEQPACKET socket, on which each message of the proxy brings one client's descriptor. The
+process exits when the proxy or the runner does. It imports everything at its start, so that no upgrade affects it.
 """
 
 from __future__ import annotations

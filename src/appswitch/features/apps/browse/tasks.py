@@ -73,7 +73,7 @@ class Sockets:
     async def connect(self, host: str, port: int) -> _socket.socket:
         """Return a connection to the first of a host's addresses that accepts."""
         addresses = ["::1", "127.0.0.1"] if host == "localhost" else addresses_of(host, socket.AI_NUMERICHOST)
-        addresses = addresses or await _result_of(partial(self._lookups.submit, self._look_up, host))
+        addresses = addresses or await _result_of(lambda resume: self._lookups.submit(self._look_up, host, resume))
         if not addresses:
             raise OSError(errno.EHOSTUNREACH, "its name does not resolve")
 
