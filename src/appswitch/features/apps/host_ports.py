@@ -8,20 +8,17 @@ server cannot make it pass.
 
 from __future__ import annotations
 
-import hashlib
-import json
-import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 
-from appswitch.control.errors import SwitchError
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.plan import Plan
-from appswitch.linux import storage
+from appswitch.features.apps.remembered import RememberedSetting, Setting
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
 
 _OPTION = "--host-port="
+_SETTING = Setting("host-ports", "the host ports", "set them again with `appswitch app up --host-ports`")
 
 
 def added(plan: Plan, ports: HostPorts) -> Plan:
@@ -49,40 +46,13 @@ def _in_options(options: Iterable[str]) -> HostPorts:
 
 
 class RememberedPorts:
-    """The host ports of a repository, as `loader.repository` returns it.
-
-    They stay in the first of the state `homes` that has them.
-    """
+    """The host ports of a repository, as `loader.repository` returns it. The methods raise SwitchError."""
 
     def __init__(self, repository: Path, homes: Sequence[str]) -> None:
-        self._repository = repository
-        name = hashlib.sha256(os.fsencode(self._repository)).hexdigest()[:16]
-        self._paths = [Path(home, "host-ports", f"{name}.json") for home in homes]
-        self._path = next(filter(os.path.exists, self._paths), self._paths[0])
+        self._file = RememberedSetting(_SETTING, repository, homes)
 
     def read(self) -> HostPorts:
-        """Return the ports. Raises SwitchError if the file is damaged."""
-        if not os.path.exists(self._path):
-            return ()
-        try:
-            return host_ports.parse([json.loads(self._path.read_bytes())["ports"]])
-        except (OSError, ValueError, LookupError, TypeError, AttributeError):
-            raise SwitchError(
-                f"the host ports in {self._path} cannot be read: set them again with `appswitch app up --host-ports`"
-            ) from None
+        return self._file.read(lambda fields: host_ports.parse([fields["ports"]])) or ()
 
     def write(self, ports: HostPorts) -> None:
-        """Replace the ports. Raises SwitchError if that fails."""
-        document = {"repository": str(self._repository), "ports": host_ports.show(ports)}
-        try:
-            if ports:  # several worktrees may start at once, so each has a temporary file of its own
-                file = storage.File(str(self._path), json.dumps(document).encode(), 0o600)
-                storage.write_all([file], suffix=f".{os.getpid()}")
-            else:
-                for path in filter(os.path.exists, self._paths):
-                    path.unlink(missing_ok=True)
-        except OSError as error:
-            raise SwitchError(
-                f"cannot remember the host ports in {self._path.parent} ({error.strerror}): fix that, or set "
-                "XDG_STATE_HOME to a folder that you can write to"
-            ) from None
+        self._file.write({"ports": host_ports.show(ports)} if ports else None)

@@ -1,0 +1,66 @@
+"""Stores what `app up` remembers for all worktrees of a git repository, in files of the user's that no sandbox sees."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from appswitch.control.errors import SwitchError
+from appswitch.linux import storage
+
+_Value = TypeVar("_Value")
+
+
+class Setting(NamedTuple):
+    """One kind of value that is remembered."""
+
+    directory: str  # the name of its directory in a state home
+    subject: str  # for messages, such as "the host ports"
+    remedy: str  # what to do if its file is damaged
+
+
+class RememberedSetting:
+    """The file of one setting of a repository, as `loader.repository` returns that. The methods raise SwitchError.
+
+    With `subfolder`, a path relative to a worktree's root, the setting is that folder's alone. The file stays in the
+    first of the state `homes` that has it.
+    """
+
+    def __init__(self, setting: Setting, repository: Path, homes: Sequence[str], subfolder: str = "") -> None:
+        self._setting = setting
+        self._owner = {"repository": str(repository)} | ({"folder": subfolder} if subfolder else {})
+        name = hashlib.sha256(os.fsencode("\0".join(self._owner.values()))).hexdigest()[:16]
+        self._paths = [Path(home, setting.directory, f"{name}.json") for home in homes]
+        self._path = next(filter(os.path.exists, self._paths), self._paths[0])
+
+    def exists(self) -> bool:
+        return os.path.exists(self._path)
+
+    def read(self, decode: Callable[[Any], _Value]) -> _Value | None:
+        """Return what `decode` makes of the stored fields, or None if nothing is remembered."""
+        if not self.exists():
+            return None
+        try:
+            return decode(json.loads(self._path.read_bytes()))
+        except (OSError, ValueError, LookupError, TypeError, AttributeError):
+            setting = self._setting
+            raise SwitchError(f"{setting.subject} in {self._path} cannot be read: {setting.remedy}") from None
+
+    def write(self, fields: Mapping[str, object] | None) -> None:
+        """Replace the stored fields. None forgets the setting."""
+        try:
+            if fields is None:
+                for path in filter(os.path.exists, self._paths):
+                    path.unlink(missing_ok=True)
+            else:  # several worktrees may start at once, so each has a temporary file of its own
+                file = storage.File(str(self._path), json.dumps({**self._owner, **fields}).encode(), 0o600)
+                storage.write_all([file], suffix=f".{os.getpid()}")
+        except OSError as error:
+            raise SwitchError(
+                f"cannot remember {self._setting.subject} in {self._path.parent} ({error.strerror}): fix that, or set "
+                "XDG_STATE_HOME to a folder that you can write to"
+            ) from None
