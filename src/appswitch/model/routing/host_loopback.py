@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.options import host_ports, proxy_warnings
@@ -80,10 +81,30 @@ def _explain(caller: Caller, allowed: HostPorts, to: MachinePort, also_refused: 
         return HostRoute(Refuse(reason), is_notable=host_ports.includes(allowed, to.port))
     if advice := _proxy_advice(caller, to):
         return HostRoute(Refuse(f"this machine listens there, but {advice}"), is_notable=is_copy)
-    flag = host_ports.show(host_ports.union(allowed, also_refused, [to.port]))
-    remedy = f"use `appswitch app up --host-ports {flag}`" if is_copy else f"add --host-port {to.port} to `run`"
+    fixed_ports = host_ports.union(allowed, (port for port in (*also_refused, to.port) if port < FIRST_EPHEMERAL_PORT))
+    remedy = _remedy(caller, fixed_ports, to.port, is_copy=is_copy)
     reason = f"this machine listens there, but {'the copy' if is_copy else 'the program'} has a localhost of its own"
     return HostRoute(Refuse(f"{reason}: to reach the machine's, {remedy}"), is_notable=is_copy)
+
+
+def _remedy(caller: Caller, fixed_ports: HostPorts, port: int, *, is_copy: bool) -> str:
+    """Say how to reach a port of the machine. An ephemeral one, such as a debugger's, differs at the next start.
+
+    A caller with a sandbox or an allow list is never told to open every port, which would undo its confinement.
+    """
+
+    def flag(ports_of_copy: str, port_of_run: str) -> str:
+        if is_copy:
+            return f"use `appswitch app up --host-ports {ports_of_copy}`"
+        return f"add --host-port {port_of_run} to `run`"
+
+    if port < FIRST_EPHEMERAL_PORT:
+        return flag(host_ports.show(fixed_ports), str(port))
+    changing = "whose port may change with each start"
+    if caller.is_sandboxed or caller.restriction is not None:
+        ports = ",".join([*map(str, fixed_ports), "PORT"])
+        return f"{changing}, give that server a fixed PORT, and {flag(ports, 'PORT')}"
+    return f"{changing}, {flag('all', 'all')}"
 
 
 def _proxy_advice(caller: Caller, to: MachinePort) -> str | None:
