@@ -28,6 +28,9 @@ Files that outlive a switch:
     a profile's home's name  0.6.0                       model/options/profile.py
     the links of a home      0.6.0                       features/sandbox/launch/lasting_home.py
     browser.json             0.9.0                       features/apps/browse/profiles.py
+    a remembered command     0.9.0   COMMAND_FILE        cli/commands/app/remembered_commands.py
+    a sandbox's command      0.9.0                       features/apps/sandbox/store.py
+    a running copy's command 0.9.0                       features/apps/state.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
@@ -71,6 +74,7 @@ Between the processes of one host:
     worker and signal tracer 0.5.0                       channel/signal_tracer_protocol.py
     notices for a runner     0.4.0                       channel/notices.py
     a command and its runner 0.3.0                       features/apps/runner/server.py
+    a runner's variables     0.9.0                       features/apps/runner/server.py
     a sandbox and its runner 0.5.0                       features/apps/runner/sandbox_requests.py
     a command and a window   0.9.0                       features/apps/browse/proxy.py
     its proxy and dialer     0.9.0                       features/apps/browse/dialer.py
@@ -122,6 +126,8 @@ LABELS_FILE = 1
 PART_SET_FILE = 1
 #: Written since 0.6.0. Earlier releases do not read the file.
 PART_HOSTS_FILE = 1
+#: Written since 0.9.0. Earlier releases do not read the file, and start the folder's Procfile if it has one.
+COMMAND_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
 #: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read

@@ -42,14 +42,22 @@ class Option:
 
 
 class Values:
-    """A parsed command line: the values of each option in order, and the positional arguments in `args`."""
+    """A parsed command line: the values of each option in order, and the positional arguments in `args`.
 
-    def __init__(self, by_option: dict[str, list[str]], args: list[str]) -> None:
+    `words_after_dashes` is the number of those that follow the `--` which has ended the options.
+    """
+
+    def __init__(self, by_option: dict[str, list[str]], args: list[str], words_after_dashes: int = 0) -> None:
         self._by_option, self.args = by_option, args
+        self.words_after_dashes = words_after_dashes
 
     def flag(self, name: str) -> bool:
         """Return whether the option was given, with or without a value."""
         return name in self._by_option
+
+    def given(self) -> list[str]:
+        """Return the names of the options that were given."""
+        return list(self._by_option)
 
     def one(self, name: str) -> str | None:
         """Return the option's last value, or None if it was not given."""
@@ -92,6 +100,7 @@ def parse(
     known = {name: option for option in options for name in (option.name, option.short) if name}
     by_option: dict[str, list[str]] = {}
     rest, args = list(argv), []
+    words_after_dashes = 0
     while rest:
         if not rest[0].startswith("-") or rest[0] == "-":
             if not mixed:
@@ -102,6 +111,7 @@ def parse(
             continue
         arg = rest.pop(0)
         if arg == "--":
+            words_after_dashes = len(rest)
             break
         if arg.startswith("--"):
             name, equals, value = arg.partition("=")
@@ -131,7 +141,7 @@ def parse(
             raise UsageError(f"{name} was given twice")
         by_option.setdefault(definition.name, []).append(value)
     args += rest
-    return Values(by_option, args)
+    return Values(by_option, args, words_after_dashes)
 
 
 def either(choices: Sequence[str]) -> str:

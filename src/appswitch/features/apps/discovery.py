@@ -21,7 +21,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ListPrograms
 from appswitch.features.apps import plan, readiness, reconcile, state
-from appswitch.features.apps.file import loader, releases
+from appswitch.features.apps.file import loader, releases, start_command
 from appswitch.features.apps.reconcile import Existing, Origin
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.linux import folder_id
@@ -69,12 +69,18 @@ def describe(copy: StateDir, record: CopyRecord, file: Path, name: str | None = 
         record.name,
         record.file,
         origin,
-        is_file_gone=not os.path.lexists(file.with_name(os.path.basename(record.file))),
+        is_file_gone=not start_command.file_exists(file.with_name(os.path.basename(record.file))),
         is_pinned_release=_is_pinned_release(record, origin, file, name),
+        is_alternative=_are_alternatives(Path(record.file), file),
     )
     if record.name != name and not reconcile.runs_file(existing, str(file), origin_for(file)):
         return existing  # the folder of an unrelated copy is not touched, because its file system may hang
     return existing._replace(is_folder_gone=is_folder_gone(record, origin))
+
+
+def _are_alternatives(one: Path, other: Path) -> bool:
+    """Return whether one path stands for a start command, and the other is a Procfile, which that would replace."""
+    return any(map(start_command.is_command, (one, other))) and any(map(loader.is_procfile, (one, other)))
 
 
 def _is_pinned_release(record: CopyRecord, origin: Origin, file: Path, name: str | None) -> bool:
@@ -108,9 +114,8 @@ def origin_for(file: Path) -> Origin:
     folder = None
     with suppress(OSError):
         folder = folder_id.of(file.parent)
-    return Origin(
-        "", folder, has_default_file=loader.locate(file.parent) == file, repository=str(loader.repository(file.parent))
-    )
+    is_default = start_command.is_command(file) or loader.locate(file.parent) == file
+    return Origin("", folder, has_default_file=is_default, repository=str(loader.repository(file.parent)))
 
 
 def origin_of(copy: StateDir, record: CopyRecord) -> Origin:

@@ -34,7 +34,7 @@ def shared_home_warning(plan: Plan, shell: Mapping[str, str]) -> str | None:
         if (runs_gradle or may_run_gradle) and not _has_own_home(plan, part, shell):
             return (
                 f"while Gradle runs in {plan.name}, your other Gradle builds will time out at its locks: add "
-                f"{_setting(part)}. To keep your Gradle settings, see docs/guides/worktrees.md"
+                f"{_setting(plan, part)}. To keep your Gradle settings, see docs/guides/worktrees.md"
             )
     return None
 
@@ -51,11 +51,13 @@ def _has_own_home(plan: Plan, part: Part, shell: Mapping[str, str]) -> bool:
     return bool(home) and contains(os.path.dirname(plan.file), os.path.normpath(os.path.join(part.folder, home)))
 
 
-def _setting(part: Part) -> str:
+def _setting(plan: Plan, part: Part) -> str:
     """Return the line that sets a part's home, and where it belongs."""
     include, is_included, _ = part.key.partition("/")
     if is_included:
         return f'`{_HOME_VARIABLE} = "{_SUGGESTED_HOME}"` to [{include}.env]'
+    if plan.command:
+        return f"`{_HOME_VARIABLE}={_SUGGESTED_HOME}` before the command"
     if part.is_from_procfile:
         return f"`{_HOME_VARIABLE}={_SUGGESTED_HOME}` to .env"
     return f'`{_HOME_VARIABLE} = "{_SUGGESTED_HOME}"` to [env]'

@@ -148,6 +148,7 @@ class Plan(NamedTuple):
     options: list[str]
     sandbox: SandboxSettings | None = None
     application: str = ""  # the name that all its copies share, such as `shop`; the runner does not get it
+    command: Sequence[str] = ()  # the words of `app up -- CMD`, if the copy has no file; the runner does not get them
 
     @classmethod
     def from_json(cls, fields: Sequence[Any], named: Mapping[str, Mapping[str, Any]] | None = None) -> Plan:

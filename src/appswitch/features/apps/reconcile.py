@@ -51,6 +51,7 @@ class Existing(NamedTuple):
     is_file_gone: bool = False  # the target's folder has no file of that name
     is_cut_off: bool = False  # its switch is gone or unreachable, and the next one cannot adopt its parts
     is_pinned_release: bool = False  # it runs under the real path of a release, and the target is the `current` link
+    is_alternative: bool = False  # it has a start command and the target a Procfile, or the reverse
 
 
 class Misfit(Enum):
@@ -59,7 +60,7 @@ class Misfit(Enum):
     PINNED_RELEASE = "it was started from one release, and follows the `current` link from now on"
     MOVED = "its folder was moved"
     FOLDER_GONE = "the folder in which it was started is gone"
-    OTHER_FILE = "the folder has another application file now"
+    OTHER_FILE = "the folder has another application file or command now"
     RENAMED = "the application was renamed"
     CUT_OFF = "it has lost its switch"
     KILLED = "its runner was killed"
@@ -106,6 +107,7 @@ def runs_file(copy: Existing, file: str, origin: Origin) -> bool:
     return (
         os.path.basename(copy.file) == os.path.basename(file)
         or copy.is_file_gone
+        or copy.is_alternative
         or (copy.origin.has_default_file and origin.has_default_file)
     )
 

@@ -48,6 +48,7 @@ class Session:
         self.can_reconnect = False  # released runners cannot
         self.expands_hostnames = False  # runners up to 0.7.0 do not
         self.starts_dialers = False  # runners up to 0.8.0 do not
+        self.tells_variables = False  # runners up to 0.8.0 do not
         self.can_roll = False  # runners up to 0.5.0 replace all instances at once
         self.deploy = DeployStatus()
         self.sandbox_digest = ""
@@ -64,7 +65,7 @@ class Session:
         self.send("down", keys=keys, timeout=STOP_TIMEOUT if timeout is None else timeout, is_default=timeout is None)
 
     def ask(self, op: str, **fields: object) -> Any:
-        """Send a request from inside a sandbox, and return its result. Raises SwitchError if there is none."""
+        """Send a request that has a result, and return that. Raises SwitchError if there is none."""
         self._results.clear()
         self.send(op, **fields)
         self.wait(lambda: bool(self._results))
@@ -133,6 +134,7 @@ class Session:
             self.can_reconnect = event.get("reconnect", False)
             self.expands_hostnames = event.get("hostnames", False)
             self.starts_dialers = event.get("dialers", False)
+            self.tells_variables = event.get("variables", False)
             self.can_roll = "deploy" in event
             self.deploy = DeployStatus.from_json(event.get("deploy", {}))
             self.sandbox_digest = event.get("sandbox", "")

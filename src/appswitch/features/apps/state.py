@@ -21,6 +21,7 @@ from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import plan
+from appswitch.features.apps.file import start_command
 from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.status import InstanceStatus
 from appswitch.linux import libc, storage
@@ -167,6 +168,24 @@ class StateDir:
         except OSError as error:
             raise self.unusable_error(error) from None
 
+    def read_command(self) -> Sequence[str]:
+        """Return the words of the start command with which the copy was last started, or none."""
+        try:
+            return start_command.decode(json.loads((self.path / "command.json").read_bytes()))
+        except (OSError, ValueError, TypeError):
+            return ()
+
+    def write_command(self, words: Sequence[str]) -> None:
+        """Save what `read_command` returns. Raises SwitchError."""
+        path = self.path / "command.json"
+        try:
+            if not words:
+                path.unlink(missing_ok=True)
+            elif tuple(words) != self.read_command():
+                storage.write_atomically(str(path), json.dumps(list(words)).encode())
+        except OSError as error:
+            raise self.unusable_error(error) from None
+
     @contextmanager
     def _socket_address(self) -> Iterator[str]:
         """Yield a short path to the socket, because the real path may be too long for a socket address."""
@@ -206,7 +225,7 @@ def prune(run_dir: RunDir, home: str) -> None:
     """Remove the logs of copies that have ended and whose file is gone, such as those of deleted worktrees."""
     for state, record in copies(run_dir, home):
         is_over = record.ended or not record.is_of_this_boot
-        if is_over and not os.path.lexists(record.file) and (lock := state.lock()) is not None:
+        if is_over and not start_command.file_exists(record.file) and (lock := state.lock()) is not None:
             shutil.rmtree(state.path, ignore_errors=True)
             os.close(lock)
 

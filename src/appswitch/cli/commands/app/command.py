@@ -7,7 +7,20 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.commands.app import attach, browse, focus, hosts, inside, sandbox, start, stop, units, view
+from appswitch.cli.commands.app import (
+    attach,
+    browse,
+    focus,
+    hosts,
+    inside,
+    own_copy,
+    sandbox,
+    start,
+    stop,
+    units,
+    up_arguments,
+    view,
+)
 from appswitch.cli.commands.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, Values
@@ -32,14 +45,15 @@ _STOP_TIMEOUT = Option("--timeout", "TIME", "how long to wait for a part to exit
 
 _UP = Subcommand(
     "up",
-    "[PART]...",
+    "[PART]... [--] [CMD]...",
     "start the application, or bring it up to date",
     start.up,
-    "Start these parts and what they need, or all parts.",
+    "Start these parts and what they need, or all parts. Without a file, start the command after --.",
     (
         Option("--detach", "", "return when all parts are ready, and leave them running", short="-d"),
         Option("--only", "", "start only the named parts, and remember them; the others run on other hosts"),
         hosts.FORGET,
+        up_arguments.FORGET,
         hosts.FORCE,
         _ALL_AT_ONCE,
         _READY_TIMEOUT,
@@ -47,22 +61,26 @@ _UP = Subcommand(
         _HOST_PORTS,
         *sandbox.OPTIONS,
     ),
-    examples=("", "-d", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
+    examples=("", "-d", "-- npm run dev", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
     common_options="--detach --only --env-file --host-ports --timeout --sandbox --egress-allow --file --as",
     option_groups={
-        "Options": "--detach --only --forget-parts --force --all-at-once --timeout --env-file --host-ports",
+        "Options": "--detach --only --forget-parts --forget-command --force --all-at-once --timeout --env-file "
+        "--host-ports",
         "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
     },
     details="""
 Without -d, it shows the output until Ctrl-C. Run again, it restarts the parts that have changed. It replaces the
 folder's copy if that was renamed, has lost its switch, or runs in a folder that was moved or removed.
 
+A command after -- becomes the part `main`. Once it has started, it is remembered for this folder in all worktrees of
+the repository, and wins over a Procfile. Words that all name parts of the folder's file are not a command.
+
 Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses a
 part with `singleton = true` that another host has. That guards against mistakes, and is no lock.
 
 After --sandbox, all parts and every `app run` in that folder are confined as by `appswitch run --sandbox`. Each of
 its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
-`app ps`, `logs` and `restart` work for that copy.
+`app ps`, `logs` and `restart` work for that copy, and `up` starts its parts that are down.
 
 Exit code 1: a part has failed or is not ready in time.""",
 )
@@ -179,6 +197,8 @@ _RUN = Subcommand(
     details="""
 If the application is down, this starts it for as long as the command runs.
 
+Under this command, `app ps`, `logs`, `restart` and `up` act on the same copy, and `app run` only runs its command.
+
 The exit code is the command's, or 125 if AppSwitch itself fails.""",
 )
 _EXEC = Subcommand(
@@ -229,6 +249,7 @@ def main(values: Values) -> int:
     try:
         if sandbox_socket.is_inside(os.environ):
             return inside.run(subcommand.name, values, args)
+        own_copy.prepare(subcommand.name, values, args)
         return subcommand.run(values, args)
     except SwitchError as error:
         return print_stderr(str(error), 125 if subcommand in (_RUN, _EXEC) else 1)
@@ -238,7 +259,7 @@ def main(values: Values) -> int:
 
 COMMAND = ParentCommand(
     "app",
-    "Run the application that app.toml or a Procfile describes. Each copy has its own localhost.",
+    "Run an application from a command, an app.toml or a Procfile. Each copy has its own localhost.",
     (
         _UP,
         _DOWN,

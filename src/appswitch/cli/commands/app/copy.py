@@ -9,25 +9,30 @@ from __future__ import annotations
 import os
 import re
 import shlex
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
-from appswitch.cli.commands.app import switches
+from appswitch.cli.commands.app import remembered_commands, switches
+from appswitch.cli.commands.app.remembered_commands import RememberedCommands
 from appswitch.cli.commands.app.sandbox import Confiner, opener_for
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import discovery, reconcile, session
+from appswitch.features.apps import discovery, readiness, reconcile, session
 from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.file import document, env_files, loader, releases
-from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE, Plan
+from appswitch.features.apps.file import document, env_files, loader, releases, start_command
+from appswitch.features.apps.plan import APP_VARIABLE, OPTIONAL_PORTS_VARIABLE, Plan
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
+from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.process import procfs
 from appswitch.model.identity import Refusal, check_name
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
 _INHERITED_FILE = re.compile(r"/dev/stdin$|/dev/fd/|/proc/")
+_NO_SANDBOX = "--no-sandbox"
 
 
 def environment() -> dict[str, str]:
@@ -37,29 +42,43 @@ def environment() -> dict[str, str]:
 
 def load(values: Values) -> Plan:
     """Load the plan of the copy that --as names, or else of this folder's default copy. Raises SwitchError."""
-    return load_with_confiner(values, is_up=False)[0]
+    file = _require_file(values, is_up=True)
+    confiner = Confiner(values, file, _typed_path(values))
+    name = chosen_name(values) or confiner.default_name()
+    return _load(values, file, name, confiner, _command_for_up(values, file, name))
 
 
 def load_for_units(values: Values) -> Plan:
     """Like `load`, but keep a `current` link in the path even while the application runs under its real path."""
-    file = _require_file(values)
+    file = _require_file(values, is_up=True)
+    if start_command.is_command(file):
+        raise SwitchError(
+            f"{file.parent} has only a remembered command, which units could lose: write it into an app.toml, or give "
+            "--file a Procfile"
+        )
     file = (releases.through_link(file.parent, _typed_path(values)) or file.parent) / file.name
     confiner = Confiner(values, file, _typed_path(values))
-    return _load(values, file, _chosen_name(values) or confiner.default_name(), confiner)
+    return _load(values, file, chosen_name(values) or confiner.default_name(), confiner)
 
 
-def load_with_confiner(values: Values, *, is_up: bool) -> tuple[Plan, Confiner]:
-    """Like `load`, but also return what has applied the folder's sandbox. With `is_up`, the options change that."""
-    file = _require_file(values)
-    confiner = Confiner(values, file, _typed_path(values), is_up=is_up)
-    return _load(values, file, _chosen_name(values) or confiner.default_name(), confiner), confiner
+def load_for_up(values: Values, file: Path | None, command: Sequence[str]) -> tuple[Plan, Confiner]:
+    """Like `load`, but let the options change the folder's sandbox, and also return what has applied that.
+
+    `file` and `command` replace those that the folder has.
+    """
+    file = _identifying_path(values, file) if file else _require_file(values, is_up=True)
+    confiner = Confiner(values, file, _typed_path(values), is_up=True)
+    name = chosen_name(values) or confiner.default_name()
+    remembered = () if command else _command_for_up(values, file, name)
+    confiner.inherit_command(remembered)
+    return _load(values, file, name, confiner, command or remembered), confiner
 
 
 def load_running(values: Values) -> Plan:
     """Like `load`, but without --as prefer a running copy of this file, even if it has another name."""
     file = _require_file(values)
     confiner = Confiner(values, file, _typed_path(values))
-    name = _chosen_name(values) or confiner.default_name()
+    name = chosen_name(values) or confiner.default_name()
     live = discovery.of_file(live_copies(values), file, name)
     if live and not values.flag("--as"):
         copy, record = _preferred(live, name)[0]
@@ -67,17 +86,42 @@ def load_running(values: Values) -> Plan:
         has_left_folder = existing.is_folder_gone or existing.is_pinned_release
         if not (existing.origin.has_default_name and has_left_folder):  # else it is named anew
             name = record.name
-    return _load(values, file, name, confiner)
+    return _load(values, file, name, confiner, _command_in_use(values, file, name))
 
 
 def load_outline(values: Values, copy: StateDir) -> Plan:
     """Load a copy's plan only to learn its parts: without env files, and without warnings. Raises SwitchError."""
     record = copy.read()
     file = Path(record.file) if record and is_live(copy, record) else _require_file(values)
-    return Confiner(values, file, file).load(copy.name, environment(), loader.LoadOptions(env_files=[]))
+    options = loader.LoadOptions(env_files=[], command=_command_in_use(values, file, copy.name))
+    return Confiner(values, file, file).load(copy.name, environment(), options)
 
 
-def _load(values: Values, file: Path, name: str, confiner: Confiner) -> Plan:
+def _command_for_up(values: Values, file: Path, name: str) -> Sequence[str]:
+    """Return the start command that a path stands for, if any: the remembered one, or else that of the running copy."""
+    if not start_command.is_command(file):
+        return ()
+    commands = RememberedCommands(values)
+    words = commands.read_shared(file.parent) if values.flag(_NO_SANDBOX) else commands.read(file.parent)
+    words = words or _running_command(values, file, name) or commands.read(file.parent)
+    if not words:
+        raise SwitchError(loader.missing_file_message(file.parent))
+    return words
+
+
+def _command_in_use(values: Values, file: Path, name: str) -> Sequence[str]:
+    """Like `_command_for_up`, but prefer that of the running copy, which another worktree may have replaced."""
+    if not start_command.is_command(file):
+        return ()
+    return _running_command(values, file, name) or _command_for_up(values, file, name)
+
+
+def _running_command(values: Values, file: Path, name: str) -> Sequence[str]:
+    running = _running_copy(values, file, name)
+    return running[0].read_command() if running and start_command.is_command(running[1].file) else ()
+
+
+def _load(values: Values, file: Path, name: str, confiner: Confiner, command: Sequence[str] = ()) -> Plan:
     """Load a plan and print its warnings. Without --env-file, a running copy keeps the files that it was given."""
     running = _running_copy(values, file, name)
     is_chosen = running or values.flag("--file")
@@ -88,7 +132,7 @@ def _load(values: Values, file: Path, name: str, confiner: Confiner) -> Plan:
         for path in files:
             if _INHERITED_FILE.match(str(path)) or not (os.path.exists(path) or env_files.is_optional(path)):
                 raise SwitchError(f"{name} was started with --env-file {path}, which is gone: give --env-file again")
-    plan = confiner.load(name, environment(), loader.LoadOptions(files, warn, print_stderr))
+    plan = confiner.load(name, environment(), loader.LoadOptions(files, warn, print_stderr, command=command))
     return plan.with_optional_ports() if OPTIONAL_PORTS_VARIABLE in os.environ else plan
 
 
@@ -153,7 +197,7 @@ def find(values: Values) -> Copy:
 
 def find_all(values: Values) -> list[Copy]:
     """Like `find`, but add the copy's duplicates, which versions up to 0.4.0 may have started."""
-    file, name = _find_file(values, or_ended=True), _chosen_name(values)
+    file, name = find_file(values, or_ended=True), chosen_name(values)
     known = sorted(known_copies(values), key=lambda each: -each[0].saved_at())
     if name is not None:
         matches = _named(known, name, file)
@@ -186,7 +230,8 @@ def _named(known: list[Copy], name: str, file: Path | None) -> list[Copy]:
     if own := discovery.of_file(matches, file, name):
         return own
     for copy, record in matches:
-        if os.path.lexists(record.file) and not discovery.is_folder_gone(record, discovery.origin_of(copy, record)):
+        exists = start_command.file_exists(record.file)
+        if exists and not discovery.is_folder_gone(record, discovery.origin_of(copy, record)):
             raise SwitchError(f"{name} is a copy of {record.file}: run this command there, or give --file")
     return matches
 
@@ -229,6 +274,21 @@ def live_copies(values: Values) -> list[Copy]:
     return [each for each in known_copies(values) if is_live(*each)]
 
 
+def enclosing(values: Values) -> Copy | None:
+    """Return the copy to which this process belongs, as a command of `app run` or as a part, or None."""
+    if not confine.is_nested():
+        return None
+    namespace = program_cgroup.of_group(os.getpid()) or procfs.network_namespace(os.getpid())
+    likely_name = os.environ.get(APP_VARIABLE)
+    for copy, record in sorted(known_copies(values), key=lambda each: each[1].name != likely_name):
+        if record.name == likely_name or is_live(copy, record):
+            with suppress(SwitchError):  # its switch is down
+                programs = readiness.observe(copy.run_dir, record.digest).own_programs(record.digest)
+                if any(program.namespace == namespace for program in programs):
+                    return copy, record
+    return None
+
+
 def check_other_copies(values: Values, plan: Plan, replaced: Collection[StateDir]) -> None:
     """Before a folder is confined, raise SwitchError if another copy runs in it, and will not be replaced."""
     folder = Path(plan.file).parent
@@ -250,7 +310,7 @@ def _relocated(copy: StateDir, record: CopyRecord, folder: Path) -> CopyRecord:
     return record._replace(file=str(file)) if is_here else record
 
 
-def _chosen_name(values: Values) -> str | None:
+def chosen_name(values: Values) -> str | None:
     try:
         return None if (name := values.one("--as")) is None else check_name(name.strip())
     except Refusal as refusal:
@@ -270,24 +330,66 @@ def _typed_path(values: Values) -> Path:
         raise SwitchError("the current folder was removed: change to another") from None
 
 
-def _require_file(values: Values) -> Path:
-    if (file := _find_file(values)) is not None:
+def command_folder(values: Values) -> Path | None:
+    """Return the real folder in which a start command that is given now would run, or None if --file names a file."""
+    if start_command.is_command(path := _typed_path(values)):
+        path = path.parent
+    return releases.real(path) if os.path.isdir(path) else None
+
+
+def search_folders(values: Values) -> list[Path]:
+    """Return the folders in which the application is looked for, starting with the nearest."""
+    if (folder := command_folder(values)) is None:
+        return []
+    return [folder] if values.flag("--file") else loader.search_folders(folder)
+
+
+def written_file(values: Values) -> Path | None:
+    """Return the app.toml or Procfile that --file or the current folder leads to, whatever is remembered."""
+    if (folder := command_folder(values)) is None:
+        path = loader.locate(_typed_path(values))
+    else:
+        path = loader.locate(folder) if values.flag("--file") else loader.find_file(folder)
+    return path and loader.canonical(path)
+
+
+def _require_file(values: Values, *, is_up: bool = False) -> Path:
+    if (file := find_file(values, is_up=is_up)) is not None:
         return file
     if os.path.isdir(start := _search_start(values)):
         raise SwitchError(loader.missing_file_message(start))
     raise SwitchError(f"{start} does not exist: give --file an app.toml, a Procfile or their folder")
 
 
-def _find_file(values: Values, *, or_ended: bool = False) -> Path | None:
-    """Return the application file. Another Procfile needs no --file while it runs, nor with `or_ended` after."""
-    given, start = values.one("--file"), _search_start(values)
-    path = loader.find_file(start) if given is None else loader.locate(_typed_path(values))
-    if path is None:
+def _file_or_command(values: Values, *, or_ended: bool, is_up: bool) -> Path | None:
+    """Return the real path of the folder's file, or the one that stands for its start command."""
+    folders = search_folders(values)
+    if folders and start_command.is_command(_typed_path(values)):
+        return start_command.file_in(folders[0])
+    name = chosen_name(values)
+
+    def rank(each: Copy) -> tuple[bool, float]:
+        return not discovery.origin_of(*each).has_default_name, -each[0].saved_at()
+
+    known = [each for each in known_copies(values) if name in (None, each[1].name)]
+    copies = [each for each in known if is_live(*each)]
+    if or_ended and not any(remembered_commands.first_in(folder, copies) for folder in folders):
+        copies = known
+    commands = RememberedCommands(values)
+    return remembered_commands.choose(commands, folders, written_file(values), sorted(copies, key=rank), is_up=is_up)
+
+
+def find_file(values: Values, *, or_ended: bool = False, is_up: bool = False) -> Path | None:
+    """Return the application file. Another Procfile needs no --file while it runs, nor with `or_ended` after.
+
+    The path may stand for a start command. With `is_up`, a remembered one wins even over a Procfile that runs.
+    """
+    if (path := _file_or_command(values, or_ended=or_ended, is_up=is_up)) is None:
         return None
-    path = _identifying_path(values, loader.canonical(path))
-    if given is not None:
+    path = _identifying_path(values, path)
+    if values.flag("--file") or start_command.is_command(path):
         return path
-    name = _chosen_name(values)
+    name = chosen_name(values)
     relocated = ((copy, _relocated(copy, record, path.parent)) for copy, record in known_copies(values))
     known = [
         (copy, record)

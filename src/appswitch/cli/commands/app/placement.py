@@ -29,18 +29,22 @@ class CopyPlacement:
     """The place of one plan's copy. It holds the folder's lock until `close`. The methods raise SwitchError.
 
     `state` is the copy's directory. `command` is the subcommand: only `up` renames a copy, and `run` replaces none
-    while one fits.
+    while one fits. A command that runs inside a copy can only continue that one.
     """
 
     def __init__(self, values: Values, plan: Plan, command: str) -> None:
         self._values = values
         self._plan = plan
-        switches.check_not_nested()
+        enclosing = app_copy.enclosing(values)
+        self._is_inside = enclosing is not None and enclosing[1].digest == plan.digest and plan.sandbox is None
+        if not self._is_inside:
+            switches.check_not_nested()
         self._origin = discovery.origin_for(Path(plan.file))
         if self._origin.folder is None:
             raise SwitchError(f"the folder of {plan.file} was removed just now: make it again")
         self._lock = folder_lock.acquire(discovery.lasting_folder(Path(plan.file)) or self._origin.folder)
-        old_switches.free_run_dir(values)
+        if not self._is_inside:
+            old_switches.free_run_dir(values)
 
         self._live = app_copy.live_copies(values)
         existing = [self._describe(copy, record) for copy, record in self._live]
@@ -51,6 +55,8 @@ class CopyPlacement:
         kept = None if decision.keep is None else self._live[decision.keep]
         is_running = decision.keep is not None and existing[decision.keep].has_runner
         replace = {} if command == "run" and is_running else decision.replace
+        if replace or not is_running:
+            switches.check_not_nested()
         self._replaced = [(self._live[index], reason) for index, reason in replace.items()]
         #: The keys of the parts that run in the replaced copies.
         self.replaced_keys = {
@@ -106,12 +112,14 @@ class CopyPlacement:
             print_stderr(f"stopping {record.name} first, because {reason.value}")
             if survivors := stop.stop_copy(copy, record, None, timeout=None):
                 raise SwitchError(stop.survivors_message(survivors))
-        old_switches.free_ports(self._values, self._plan, self.state.run_dir, self._live)
+        if not self._is_inside:
+            old_switches.free_ports(self._values, self._plan, self.state.run_dir, self._live)
 
     def save(self, keys: Sequence[str]) -> None:
         """Store how the copy was started and with which parts, and let shells with another environment find it."""
         self.host_parts.save(keys)
         self.state.write_origin(self._origin)
+        self.state.write_command(self._plan.command)
         is_lasting = self._origin.has_default_switch or self._origin.is_sandboxed
         state_homes.record(self.state.home, self.state.run_dir, permanently=is_lasting)
 
@@ -127,7 +135,7 @@ class CopyPlacement:
     def _target(self, existing: Sequence[Existing], command: str) -> Wanted:
         plan, values = self._plan, self._values
         has_default_name = not values.flag("--as")
-        if command != "up":  # the others take the name of a running copy, which may be that of `up --as`
+        if command != "up" or self._is_inside:  # these take the name of a running copy, which may be that of `up --as`
             namesakes = (each.origin.has_default_name for each in existing if each.name == plan.name)
             has_default_name = next(namesakes, has_default_name)
         origin = self._origin._replace(

@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import deploy, stop
+from appswitch.cli.commands.app import deploy, stop, switches
 from appswitch.cli.commands.app.deploy import DeployOptions
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
@@ -136,6 +136,7 @@ class StartRequest:
         self.has_joined = not isinstance(socket_or_lock, int)
         if isinstance(socket_or_lock, int):
             with open(socket_or_lock, "rb"):  # no runner is up, and this is its lock; the block closes our copy
+                switches.check_not_nested()  # the runner of the caller's own copy has just exited
                 self._prepare()
                 try:
                     socket_or_lock = server.spawn(self.state, socket_or_lock, self.plan)
@@ -247,6 +248,7 @@ class StartRequest:
 
     def _stop_runner(self, reason: str) -> None:
         """Tell the runner to stop, and keep its focus and its files of variables for the next one."""
+        switches.check_not_nested()
         print_stderr(f"stopping {self.plan.name} first, because {reason}")
         if self._env_files is None:  # the plan was loaded with these
             self._env_files = self.state.read_env_files()

@@ -10,12 +10,14 @@ import os
 import signal
 import subprocess
 import time
+from collections.abc import Callable
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import host_ports, hosts, plain_urls, stop, switches
+from appswitch.cli.commands.app import host_ports, hosts, plain_urls, stop, switches, up_arguments
 from appswitch.cli.commands.app.deploy import DeployOptions
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement
@@ -28,7 +30,9 @@ from appswitch.cli.commands.app.request import (
 )
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
+from appswitch.control import paths
 from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.features.apps import diagnosis, gradle, readiness, status
 from appswitch.features.apps.command import become, run_command
 from appswitch.features.apps.file import releases
@@ -43,16 +47,21 @@ _PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
 
 
 def up(values: Values, args: list[str]) -> int:
-    """Start the named parts and their dependencies, or all parts."""
+    """Start the named parts and their dependencies, or all parts, or the command after `--`."""
     distributed = values.flag("--only")
     if distributed and not args:
         raise UsageError("--only needs the parts that run on this host: appswitch app up --only PART...")
     options = DeployOptions.parse(values)
-    plan, confiner = app_copy.load_with_confiner(values, is_up=True)
+    target = up_arguments.interpret(values, args)
+    if values.flag(up_arguments.FORGET.name) and not up_arguments.forget(values):
+        return 0
+    args = target.parts
+    plan, confiner = app_copy.load_for_up(values, target.file, target.command)
+    up_arguments.check_program(target, plan)
     keys = plan.select(args, with_needs=not distributed)
     placement = CopyPlacement(values, plan, "up")
     switches.warn_if_unchosen(values, plan, placement.state.run_dir)
-    plan = host_ports.follow_move(values, plan, placement.former_repository())
+    plan = _follow_move(values, plan, placement)
     if placement.host_parts.is_limited and not distributed:
         keys, distributed = placement.host_parts.select(args), True
         placement.host_parts.announce(keys)
@@ -63,12 +72,21 @@ def up(values: Values, args: list[str]) -> int:
     if confiner.is_new:
         _check_unconfined_programs(values, plan, placement)
     confiner.save(plan.name)
+    up_arguments.announce(values, target, plan)
     host_ports.prepare_up(values, plan, placement.state)
     if not placement.state.has_runner() and (warning := gradle.shared_home_warning(plan, app_copy.environment())):
         warn(warning)
+    on_started = partial(up_arguments.remember, values, plan) if target.command else None
     if values.flag("--detach"):
-        return _start_detached(request)
-    return _start_attached(request, all_parts=not args)
+        return _start_detached(request, on_started)
+    return _start_attached(request, on_started, all_parts=not args)
+
+
+def _follow_move(values: Values, plan: Plan, placement: CopyPlacement) -> Plan:
+    """Keep what is remembered for a repository that has moved, and return the plan with its host ports."""
+    former_repository = placement.former_repository()
+    up_arguments.follow_move(values, plan, former_repository)
+    return host_ports.follow_move(values, plan, former_repository)
 
 
 def _with_replaced_parts(plan: Plan, keys: list[str], placement: CopyPlacement, *, distributed: bool) -> list[str]:
@@ -103,7 +121,7 @@ def restart(values: Values, args: list[str]) -> int:
     named, numbers = select_instances(labels, {key: part.instances for key, part in plan.parts.items()}, args)
     selected = plan.select(named)
     placement = CopyPlacement(values, plan, "restart")
-    plan = host_ports.follow_move(values, plan, placement.former_repository())
+    plan = _follow_move(values, plan, placement)
     if not placement.replaced:  # otherwise all instances stop, and must start again
         options = options._replace(numbers=numbers)
     run_dir, record = placement.state.run_dir, placement.previous_record()
@@ -140,7 +158,7 @@ def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If that is down on all hosts, start it for the command's duration."""
     options, plan = DeployOptions.parse(values), app_copy.load_running(values)
     placement = CopyPlacement(values, plan, "run")
-    plan = host_ports.follow_move(values, plan, placement.former_repository())
+    plan = _follow_move(values, plan, placement)
     run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
     runs_elsewhere = (
         not placement.replaced_keys and not placement.state.has_runner() and placement.host_parts.are_all_remote
@@ -154,9 +172,8 @@ def run(values: Values, command: list[str]) -> int:
     request = StartRequest(
         placement, plan, keys, options, distributed=distributed, for_command=True, env_files=env_files
     )
-    launch = plan.launch(
-        plan.options, _command_folder(plan), app_copy.environment(), plan.env | {APP_VARIABLE: plan.name}
-    )
+    variables = plan.env | {APP_VARIABLE: plan.name} | _switch_variable(plan, run_dir)
+    launch = plan.launch(plan.options, _command_folder(plan), app_copy.environment(), variables)
     argv = run_command(run_dir, launch.options, command)
     env = launch.env
     if plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release
@@ -188,6 +205,14 @@ def run(values: Values, command: list[str]) -> int:
     return code
 
 
+def _switch_variable(plan: Plan, run_dir: RunDir) -> dict[str, str]:
+    """Return the variable that names the copy's switch, if commands under `app run` would not find that otherwise."""
+    uid = os.geteuid()
+    named = paths.explicit_run_dir(None, os.environ)
+    found = [named] if named else [paths.user_run_dir(os.environ, uid), *paths.default_run_dirs(uid)]
+    return {} if plan.sandbox or run_dir in found else {paths.RUN_DIR_VARIABLE: run_dir.path}
+
+
 def _command_folder(plan: Plan) -> str:
     """Return the current folder for a command of `app run`, or the application's if its sandbox lacks that."""
     with suppress(OSError):
@@ -197,8 +222,12 @@ def _command_folder(plan: Plan) -> str:
     return os.path.realpath(os.path.dirname(plan.file))
 
 
-def _start_detached(request: StartRequest, *, outlive_foreground: bool = True) -> int:
+def _start_detached(
+    request: StartRequest, on_started: Callable[[], None] | None = None, *, outlive_foreground: bool = True
+) -> int:
     """Start the parts, wait until they are ready, print their URLs, and leave them running.
+
+    `on_started` is called if all have become ready.
 
     Without `outlive_foreground`, an application that runs in another command's foreground still stops with it.
     """
@@ -214,12 +243,14 @@ def _start_detached(request: StartRequest, *, outlive_foreground: bool = True) -
             return 128 + signum
         if request.needs_new_runner():
             request.stop_old_runner()
-            return _start_detached(request)
+            return _start_detached(request, on_started)
         if outlive_foreground or not request.has_joined:
             session.send("keep")  # the runner continues after this command has exited
         session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
         has_problems = request.report_problems()
+        if on_started and not has_problems:
+            on_started()
         for url in status.urls(session.rows):
             print_status(url)
         plain = plain_urls.find(request, status.urls(session.rows))
@@ -233,8 +264,11 @@ def _start_detached(request: StartRequest, *, outlive_foreground: bool = True) -
     return int(has_problems)
 
 
-def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
-    """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them."""
+def _start_attached(request: StartRequest, on_started: Callable[[], None] | None, *, all_parts: bool) -> int:
+    """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them.
+
+    `on_started` is called if all have become ready.
+    """
     printer, plan = Printer(request.names, 1), request.plan
     urls = (localhost_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
     pending_urls = "".join(f"{url}\n" for url in dict.fromkeys(urls))
@@ -269,11 +303,12 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
         return bool(interrupt_times) and stop.has_stopped(session, keys)
 
+    def is_starting() -> bool:
+        return bool(status.unsettled(session.rows, own_keys) or own_keys.intersection(session.deploy.keys))
+
     def new_urls() -> dict[str, str]:
         """Return the URLs of the ready parts, if the start is over and one of them has not been listed yet."""
-        if interrupt_times or session.is_closed or session.is_ending or status.unsettled(session.rows, own_keys):
-            return {}
-        if own_keys.intersection(session.deploy.keys):
+        if interrupt_times or session.is_closed or session.is_ending or is_starting():
             return {}
         urls = status.urls(row for row in session.rows if row.key in own_keys)
         return urls if urls.keys() - listed.keys() else {}
@@ -284,6 +319,10 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         handling_signals(on_interrupt, INTERRUPTS),
     ):
         on_lines("", [])  # prints the URLs, even if no part has written anything yet
+        if on_started:
+            session.wait(lambda: bool(interrupt_times) or not is_starting())
+            if not interrupt_times and all(row.is_ok for row in session.rows if row.key in own_keys):
+                on_started()
         while not session.wait(has_stopped, 0):  # until the runner has answered Ctrl-C, or has exited
             session.wait(lambda: has_stopped() or bool(new_urls()))
             deadline = time.monotonic() + _MAX_PAUSE_WAIT

@@ -46,12 +46,10 @@ def state_homes(values: Values) -> list[str]:
 
 
 def check_not_nested() -> None:
-    try:
-        confine.check_nested()
-    except confine.LaunchError:
+    if confine.is_nested():
         raise SwitchError(
-            "this command runs under AppSwitch already, so it cannot start parts: run it outside"
-        ) from None
+            "this command runs under AppSwitch already, so it cannot start or replace a copy: run it outside"
+        )
 
 
 def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Copy] = ()) -> RunDir:
@@ -60,7 +58,6 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
     The copy gets the switch of the first of its `own` earlier copies that still has one. Otherwise it joins the
     `others` under any switch of the user's, because only one switch can have the port of their URLs.
     """
-    check_not_nested()
     current = run_dirs(values)[0]
     neighbors = [each for each in others if each[0].run_dir == current]
     neighbors += [each for each in others if each[0].run_dir.path not in (current.path, paths.SYSTEM_RUN_DIR)]

@@ -150,6 +150,7 @@ def exec_part(values: Values, args: list[str]) -> int:
     part, number = plan.parts[keys[0]], whole(values.one("--instance") or "1", 1, 10**6)
     if number is None:
         raise UsageError("--instance takes a number from 1")
+    switches.check_not_nested()
     _wait_for_system_switch(values)
     own = [(copy, record) for copy, record in app_copy.live_copies(values) if record.digest == plan.digest]
     run_dir = switches.ensure(values, plan, own)

@@ -12,6 +12,7 @@ from appswitch.features.apps.plan import APP_VARIABLE, URL_VARIABLE
 from appswitch.model.apps import opening
 from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.identity import Refusal
+from appswitch.text.number import whole
 
 _REFERENCE = re.compile(rf"\$\{{({APP_VARIABLE}|{URL_VARIABLE})(?::-[^${{}}]*)?\}}")
 
@@ -33,7 +34,8 @@ def _may_be_worker(entry: AppEntry) -> bool:
 
 def _url(entry: AppEntry, host: str) -> str | None:
     if entry.opens_any or entry.opens_privately:
-        return localhost_url(host, procfile.expected_port(entry.command, entry.env["PORT"]))
+        port = procfile.named_port(entry.command) or whole(entry.env.get("PORT", ""), 1, 65535)
+        return localhost_url(host, port) if port else None  # a start command has no PORT
     with suppress(Refusal):  # the planner reports an invalid port
         for text in entry.options.get("open", ()):
             return localhost_url(entry.host_below(host), opening.parse(text).host_port)

@@ -28,7 +28,7 @@ MAX_VALUE = 100_000
 _MAX_LISTED = 20
 
 _PLAIN_COMMAND = re.compile(r"[\w./+-]+( +[\w@%+=:,./-]+)*")
-_SHELL_BUILTINS = re.compile(r"\.|cd|command|eval|exec|exit|export|read|set|source|time|trap|ulimit|umask|unset|wait")
+SHELL_BUILTINS = re.compile(r"\.|cd|command|eval|exec|exit|export|read|set|source|time|trap|ulimit|umask|unset|wait")
 
 
 class FileError(SwitchError):
@@ -164,6 +164,6 @@ def check_value(text: str) -> str:
 def shell_command(text: str) -> list[str]:
     """Return the argv for a command line. A shell is used only if needed, so that signals reach the command itself."""
     argv = text.split()
-    if _PLAIN_COMMAND.fullmatch(text.strip()) and not _SHELL_BUILTINS.fullmatch(argv[0]):
+    if _PLAIN_COMMAND.fullmatch(text.strip()) and not SHELL_BUILTINS.fullmatch(argv[0]):
         return argv
     return ["/bin/sh", "-c", text]

@@ -20,8 +20,10 @@ from appswitch.features.apps.file import (
     copy_variables,
     env_files,
     foreman_options,
+    implied_command,
     procfile,
     releases,
+    start_command,
 )
 from appswitch.features.apps.file.document import (
     INCLUDE,
@@ -63,6 +65,8 @@ class Checkout(NamedTuple):
 class LoadOptions(NamedTuple):
     """`env_files` replaces those of the outermost file. `warn` gets warnings, and `on_wait` explains a delay.
 
+    `command` has the words of the start command, if the path stands for one.
+
     The others are for sandboxes. `opener` opens every file, and `on_include` gets each included one before that. Both
     may raise SwitchError. `withheld` has the variables that no env file may use. `real_file` is where the
     application's path led when its sandbox was chosen, because a link may change at any moment.
@@ -75,6 +79,7 @@ class LoadOptions(NamedTuple):
     on_include: Callable[[Path], object] = lambda _: None
     withheld: Collection[str] = ()
     real_file: Path | None = None
+    command: Sequence[str] = ()
 
 
 def load(path: Path, name: str | None, environment: Mapping[str, str], options: LoadOptions | None = None) -> Plan:
@@ -88,7 +93,7 @@ def load(path: Path, name: str | None, environment: Mapping[str, str], options: 
     if link := releases.link_in(path.parent):
         for warning in _release_warnings(source, releases.real(link)):
             options.warn(warning)
-    return Planner(source, str(path), name).plan()
+    return Planner(source, str(path), name).plan()._replace(command=options.command)
 
 
 def _release_warnings(source: Source, release: Path) -> Iterator[str]:
@@ -107,7 +112,7 @@ def _release_warnings(source: Source, release: Path) -> Iterator[str]:
 def default_name(path: Path, opener: Opener = os.open) -> str:
     """Return the name of a file's copy, without reading its env files or includes. Raises SwitchError."""
     name, worktree = checkout(path.parent)
-    if not is_procfile(path):
+    if not is_procfile(path) and not start_command.is_command(path):
         name = _parse_toml(path, opener).name or name
     return f"{worktree}.{name}" if worktree else name
 
@@ -153,10 +158,21 @@ def unused_file_message(path: Path, start: Path) -> str | None:
 
 
 def missing_file_message(folder: Path) -> str:
-    """Explain that a folder has no application file. If it has a Compose file, say how to run that."""
+    """Explain that a folder has no application file. Suggest the command that it implies, or how to run Compose."""
+    folders = search_folders(folder)
+    for index, place in enumerate(folders):
+        if command := implied_command.find(folders[index:]):
+            where = f" in {place}" if index else ""
+            return (
+                f"{folder} has no app.toml or Procfile, so nothing was started: to use the project's own command, "
+                f"run `appswitch app up -- {command}`{where}"
+            )
     if compose := _nearest(folder, lambda place: _first_existing(place, _COMPOSE_NAMES)):
         return f"{folder} has no app.toml or Procfile, only {display_path(compose)}, and {_COMPOSE_ADVICE}"
-    return f"{folder} has no app.toml or Procfile: write one (see `appswitch app --help`), or give --file"
+    return (
+        f"{folder} has no app.toml or Procfile: give the command that starts the project, as in "
+        "`appswitch app up -- CMD`, write a file (see `appswitch app --help`), or give --file"
+    )
 
 
 def _standard_file(folder: Path) -> Path | None:
@@ -170,14 +186,19 @@ def _first_existing(folder: Path, names: Sequence[str]) -> Path | None:
 
 def _nearest(start: Path, file_in: Callable[[Path], Path | None]) -> Path | None:
     """Return the file in `start`, or the nearest one above it in the same git checkout unless another user owns it."""
-    path = file_in(start)
-    root = next((folder for folder in (start, *start.parents) if os.path.lexists(folder / ".git")), None)
-    if path or root is None:
+    if path := file_in(start):
         return path
-    for folder in start.parents:
-        if folder.is_relative_to(root) and (path := file_in(folder)):
+    for folder in search_folders(start)[1:]:
+        if path := file_in(folder):
             return path if path.lstat().st_uid in (0, os.geteuid(), start.stat().st_uid) else None
     return None
+
+
+def search_folders(start: Path) -> list[Path]:
+    """Return `start`, and the folders above it in the same git checkout."""
+    folders = [start, *start.parents]
+    roots = (index for index, folder in enumerate(folders) if os.path.lexists(folder / ".git"))
+    return folders[: next(roots, 0) + 1]
 
 
 def checkout(folder: Path) -> Checkout:
@@ -221,6 +242,17 @@ def repository(folder: Path) -> Path:
         return worktree[2]
     git_dirs = (root / ".git" for root in (folder, *folder.parents))
     return next((git_dir.resolve() for git_dir in git_dirs if os.path.isdir(git_dir)), folder)
+
+
+def subfolder(folder: Path) -> str:
+    """Return the path of a folder below the root of its worktree of `repository`, or "" if it is that root."""
+    if releases.link_in(folder):
+        return ""
+    if worktree := _linked_worktree(folder):
+        root = worktree[0]
+    else:
+        root = next((each for each in (folder, *folder.parents) if os.path.isdir(each / ".git")), folder)
+    return "" if root == folder else str(folder.relative_to(root))
 
 
 def _first_line(path: Path) -> str:
@@ -288,7 +320,10 @@ class _Loader:
         """Load the file at `path`, which runs under the name `host`."""
         folder, chosen = path.parent, None if includers else self._options.env_files
         chosen = chosen and [each for each in chosen if os.path.lexists(each) or not env_files.is_optional(each)]
-        if is_procfile(path):
+        if start_command.is_command(path) and not includers:
+            document = start_command.parse(self._options.command, folder)
+            paths = self._command_env_paths(folder) if chosen is None else chosen
+        elif is_procfile(path):
             document, paths = self._read_procfile(path, host, chosen)
         else:
             document = _parse_toml(path, self._options.opener)
@@ -343,6 +378,11 @@ class _Loader:
                     advice = f"set PORT={other}, or write port: {other} into {foreman_options.FILE_NAME}"
                     self._warn(f"{display_path(script)} starts at port {other}, but this does not run it: {advice}")
         return procfile.parse(display_path(path), read_text(path, opener), port, options.formation, self._warn), paths
+
+    def _command_env_paths(self, folder: Path) -> Sequence[Path]:
+        """Return the default env files of a start command. An exported .env must not hide a framework's other files."""
+        paths = self._env_paths(folder, None, "", 1)
+        return [] if env_files.has_overrides(folder) else paths
 
     def _env_paths(self, folder: Path, names: Sequence[str] | None, file: str, line: int) -> list[Path]:
         """Return the env files that this line of `file` names, or the default one if `names` is None."""

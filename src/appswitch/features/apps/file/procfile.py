@@ -81,8 +81,12 @@ def _order_around_release(entries: Mapping[str, AppEntry]) -> None:
 
 def expected_port(command: Sequence[str], port: str) -> int:
     """Return the port on which a process will probably listen: the one that its command names, or else `port`."""
-    match = _NAMED_PORT.search(" ".join(command))
-    return (match and whole(match[1], 1, 65535)) or int(port)
+    return named_port(command) or int(port)
+
+
+def named_port(command: Sequence[str]) -> int | None:
+    """Return the port that a command names, if any."""
+    return whole(match[1], 1, 65535) if (match := _NAMED_PORT.search(" ".join(command))) else None
 
 
 def port_of_script(text: str) -> int | None:

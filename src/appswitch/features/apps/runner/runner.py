@@ -56,7 +56,8 @@ class Runner:
         self._run_dir = run_dir
         self.plan = plan
         self._log = log
-        self._last_shell: Mapping[str, str] = {}
+        #: The variables of the command that has last sent a plan.
+        self.last_shell: Mapping[str, str] = {}
         self.distributed = False
         self._instances: dict[str, list[PartInstance]] = {}
         self.stopper = Stopper(run_dir, plan.digest, self._report)
@@ -92,7 +93,7 @@ class Runner:
             if any(instance.update and request.spares(instance) for instance in self._instances.get(key, ())):
                 self._report(key, key, f"outdated, but not named: `appswitch app restart {key}` replaces it")
         if request.shell is not None:
-            self._last_shell = request.shell
+            self.last_shell = request.shell
             self._warn_of_changed_variables([key for key in request.start if key not in request.restart], request.shell)
         self._markers.retry([program.pid for program in self._observation.programs])
         self._raise_file_limit()
@@ -208,7 +209,7 @@ class Runner:
         self._advance_deploy()
         self.stopper.step(self.plan.graph)
         self._start_due()
-        self._markers.update(self._wanted_markers(), self._last_shell)
+        self._markers.update(self._wanted_markers(), self.last_shell)
         deadlines = [inst.restart_at for inst in self.all_instances() if inst.state == status.RESTARTING]
         deadlines += [self._observe_at] if self._must_observe() else []
         deadlines += [time.monotonic() + STEP_INTERVAL] if self.stopper.stops else []

@@ -8,9 +8,9 @@
     halt     halts the restart that this connection has requested
 An answer is a `result` event.
 
-A confined program can run `app ps`, `logs` and `restart` for its own copy, even after all parts have failed. No other
-program with a sandbox or an allow list can control an application. A `restart` from inside picks up changed source
-code, but no edit of app.toml, a Procfile or an env file.
+A confined program can run `app ps`, `logs`, `restart` and `up` for its own copy, even after all parts have failed. `up`
+is a `restart` of the instances that are down. No other program with a sandbox or an allow list can control an
+application. A `restart` from inside picks up changed source code, but no edit of app.toml, a Procfile or an env file.
 """
 
 from __future__ import annotations

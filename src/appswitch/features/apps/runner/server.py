@@ -13,6 +13,7 @@ The application stops when no command *holds* it any more. Requests are messages
     allow    {targets, entries, remove}; in a sandbox, changes the allow lists with which these parts restart
     reconnect   restarts the running parts, because a new switch has replaced theirs
     dialer   {digest, env} with a descriptor; starts a dialer for that socket of a browser's proxy (`dialers.py`)
+    variables   answers with a `result` event that has the `env` of the last `up`, for a command under `app run`
     watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
 `watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
@@ -36,6 +37,7 @@ from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.runner.clients import CommandConnection
+from appswitch.features.apps.runner.run_commands import RunCommands
 from appswitch.features.apps.runner.runner import Runner
 from appswitch.features.apps.runner.sandbox_requests import MAX_CONNECTIONS, SandboxRequests
 from appswitch.features.apps.runner.turns import Turns
@@ -87,6 +89,7 @@ class _Server:
         self._state, self._listener, self._loop = state, listener, EventLoop()
         self._runner = Runner(self._loop, state.run_dir, plan, self._log)
         self._turns = Turns(self._runner)
+        self._run_commands = RunCommands(state.run_dir, plan.digest)
         self._origin: Origin | None = None
         self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
         self._clients[0].holds = self._clients[0].may_control = True
@@ -105,8 +108,7 @@ class _Server:
         runner, deadline = self._runner, None
         try:
             while self._has_work() or not (self._is_started or self._is_ending):
-                timeout = None if deadline is None else max(0.0, deadline - time.monotonic())
-                self._loop.turn(0 if runner.is_dirty else timeout)
+                self._loop.turn(0 if runner.is_dirty else self._timeout(deadline))
                 if runner.is_dirty or (deadline and time.monotonic() >= deadline):
                     if not vitals.can_open(MIN_FREE_DESCRIPTORS):
                         time.sleep(_SHORTAGE_RETRY_DELAY)  # the loop goes on, because commands may close connections
@@ -124,13 +126,20 @@ class _Server:
             for client in self._clients:
                 client.finish()
 
+    def _timeout(self, deadline: float | None) -> float | None:
+        """Return the seconds until the runner's deadline, or until it must look for commands of `app run` again."""
+        times = [] if deadline is None else [deadline]
+        if not self._runner.is_active and self._is_started and self._runner.plan.sandbox is None:
+            times.append(self._run_commands.valid_until)
+        return max(0.0, min(times) - time.monotonic()) if times else None
+
     def _has_work(self) -> bool:
-        """Return whether a part is active, or a program in the sandbox may still restart one."""
+        """Return whether a part is active, or a program in the sandbox or under `app run` may still restart one."""
         runner = self._runner
         if runner.is_active or runner.is_dirty:
             return True
         is_wanted = self._is_kept or any(client.holds and client.lingers for client in self._clients)
-        return runner.plan.sandbox is not None and is_wanted and not self._is_ending
+        return is_wanted and not self._is_ending and (runner.plan.sandbox is not None or self._run_commands.exist())
 
     def _listen_to_sandbox(self, copy_digest: str) -> None:
         try:
@@ -214,6 +223,8 @@ class _Server:
             case {"op": "dialer", "digest": runner.plan.digest, "env": env} if not self._is_ending:
                 for fd in client.received_fds[:1]:
                     runner.start_dialer(fd, env)
+            case {"op": "variables"}:
+                client.send_result(runner.last_shell)
             case {"op": "hold"}:
                 client.holds = client.lingers = True
             case {"op": "keep"}:
@@ -281,6 +292,7 @@ class _Server:
             "reconnect": True,
             "hostnames": True,
             "dialers": True,
+            "variables": True,
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,

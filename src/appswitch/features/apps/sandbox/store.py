@@ -43,6 +43,7 @@ class Confinement(NamedTuple):
     egress_report: bool = False
     egress_proxy: str = ""
     password_file: str = ""  # the absolute path of the proxy's password
+    command: Sequence[str] = ()  # the folder's own start command, if it has one
 
     @property
     def run_options(self) -> list[str]:
@@ -193,7 +194,7 @@ def _encode(confinement: Confinement) -> dict[str, object]:
         "egress_report": confinement.egress_report,
         "egress_proxy": confinement.egress_proxy,
         "password_file": confinement.password_file,
-    }
+    } | ({"command": confinement.command} if confinement.command else {})
 
 
 def _decode(document: Mapping[str, Any]) -> Confinement:
@@ -210,6 +211,7 @@ def _decode(document: Mapping[str, Any]) -> Confinement:
         document["egress_report"] is True,
         egress_proxy,
         password_file,
+        _strings(document.get("command", [])),
     )
 
 
