@@ -75,6 +75,7 @@ Between the processes of one host:
     notices for a runner     0.4.0                       channel/notices.py
     a command and its runner 0.3.0                       features/apps/runner/server.py
     a runner's variables     0.9.0                       features/apps/runner/server.py
+    its switch's owner       0.9.0                       features/apps/runner/server.py
     a sandbox and its runner 0.5.0                       features/apps/runner/sandbox_requests.py
     a command and a window   0.9.0                       features/apps/browse/proxy.py
     its proxy and dialer     0.9.0                       features/apps/browse/dialer.py

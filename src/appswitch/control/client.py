@@ -168,7 +168,7 @@ def connect(run_dir: RunDir, *, uid: int) -> ControlConnection | None:
         return None
     try:
         paths.check_private(run_dir)
-        if uid and connection.uid not in (0, uid):
+        if uid and connection.uid not in (0, uid) and not paths.is_trusted_as_roots(run_dir):
             raise SwitchError(
                 f"the switch in {run_dir} runs as user {connection.uid}: use another with --run-dir, because a "
                 "switch's owner sees everything that its programs do"

@@ -31,6 +31,8 @@ _OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
 _SOCKETS = ("control.sock", "api.sock", "dns.sock", "dns.sock.new", "udp.sock", "router.sock")
 _KNOWN_FILES = (*_SOCKETS, "resolv.conf", "switch.log", "switch.log.old", "switch.log.new")
 _KNOWN_DIRECTORIES = ("table", "stats", "state", "l", "shared")
+#: The device and inode of each directory that was given to `trust_as_roots`.
+_directories_of_root: set[tuple[int, int]] = set()
 
 
 class RunDir:
@@ -145,6 +147,23 @@ def check_path(run_dir: RunDir) -> None:
         )
 
 
+def trust_as_roots(device: int, inode: int) -> None:
+    """Let this process take a directory for root's, because a process of the user's outside has seen that it is.
+
+    In a program's user namespace, root cannot be told from other users: all have the overflow ID (user_namespaces(7)).
+    """
+    _directories_of_root.add((device, inode))
+
+
+def is_trusted_as_roots(run_dir: RunDir) -> bool:
+    """Return whether `trust_as_roots` was called for this directory."""
+    try:
+        info = os.lstat(run_dir.path)
+    except OSError:
+        return False
+    return (info.st_dev, info.st_ino) in _directories_of_root
+
+
 def check_owner(run_dir: RunDir, uid: int, *, shared: bool) -> None:
     """Raise SwitchError unless user `uid` owns the directory. Raises FileNotFoundError if it does not exist.
 
@@ -156,7 +175,7 @@ def check_owner(run_dir: RunDir, uid: int, *, shared: bool) -> None:
         kind = "a symbolic link" if stat.S_ISLNK(info.st_mode) else "no directory"
         raise SwitchError(f"{run_dir} is {kind}: choose another run directory with --run-dir")
     allowed = {uid, 0} if shared else {uid}
-    if info.st_uid not in allowed and not (shared and uid == 0):
+    if info.st_uid not in allowed and not (shared and (uid == 0 or is_trusted_as_roots(run_dir))):
         raise SwitchError(
             f"{run_dir} belongs to user {info.st_uid}, not to user {uid}: choose another directory with --run-dir"
         )

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
-from appswitch.control import wire
+from appswitch.control import paths, wire
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.keyboard import POLL_INTERVAL, Keyboard
 from appswitch.features.apps.logs import LogLine
@@ -49,6 +49,7 @@ class Session:
         self.expands_hostnames = False  # runners up to 0.7.0 do not
         self.starts_dialers = False  # runners up to 0.8.0 do not
         self.tells_variables = False  # runners up to 0.8.0 do not
+        self.roots_run_dir: list[int] | None = None  # the device and inode of its switch's directory, if that is root's
         self.can_roll = False  # runners up to 0.5.0 replace all instances at once
         self.deploy = DeployStatus()
         self.sandbox_digest = ""
@@ -135,6 +136,7 @@ class Session:
             self.expands_hostnames = event.get("hostnames", False)
             self.starts_dialers = event.get("dialers", False)
             self.tells_variables = event.get("variables", False)
+            self.roots_run_dir = event.get("roots_run_dir")
             self.can_roll = "deploy" in event
             self.deploy = DeployStatus.from_json(event.get("deploy", {}))
             self.sandbox_digest = event.get("sandbox", "")
@@ -143,6 +145,18 @@ class Session:
         self.is_closed = True
         if not self.has_ended and self.state and (record := self.state.read()) and record.ended:  # an event was missed
             self.rows, self.has_ended = list(record.parts), True
+
+
+def trust_runners_switch(state: StateDir) -> None:
+    """Let this process, which is under AppSwitch, use a copy's switch if the runner sees that it is root's."""
+    if (sock := state.connect()) is None:
+        return
+    with closing(Session(state, sock, lambda *_: None)) as session:
+        if wire.peer_credentials(sock)[1] == os.geteuid():
+            session.send("watch")
+            session.wait(lambda: True, _STATUS_TIMEOUT)
+    if session.roots_run_dir:
+        paths.trust_as_roots(*session.roots_run_dir)
 
 
 def current_status(state: StateDir, saved: CopyRecord) -> tuple[CopyRecord, str]:

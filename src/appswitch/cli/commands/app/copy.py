@@ -42,10 +42,7 @@ def environment() -> dict[str, str]:
 
 def load(values: Values) -> Plan:
     """Load the plan of the copy that --as names, or else of this folder's default copy. Raises SwitchError."""
-    file = _require_file(values, is_up=True)
-    confiner = Confiner(values, file, _typed_path(values))
-    name = chosen_name(values) or confiner.default_name()
-    return _load(values, file, name, confiner, _command_for_up(values, file, name))
+    return load_with_confiner(values, is_up=False)[0]
 
 
 def load_for_units(values: Values) -> Plan:
@@ -61,13 +58,15 @@ def load_for_units(values: Values) -> Plan:
     return _load(values, file, chosen_name(values) or confiner.default_name(), confiner)
 
 
-def load_for_up(values: Values, file: Path | None, command: Sequence[str]) -> tuple[Plan, Confiner]:
-    """Like `load`, but let the options change the folder's sandbox, and also return what has applied that.
+def load_with_confiner(
+    values: Values, *, is_up: bool, file: Path | None = None, command: Sequence[str] = ()
+) -> tuple[Plan, Confiner]:
+    """Like `load`, but also return what has applied the folder's sandbox. With `is_up`, the options change that.
 
     `file` and `command` replace those that the folder has.
     """
     file = _identifying_path(values, file) if file else _require_file(values, is_up=True)
-    confiner = Confiner(values, file, _typed_path(values), is_up=True)
+    confiner = Confiner(values, file, _typed_path(values), is_up=is_up)
     name = chosen_name(values) or confiner.default_name()
     remembered = () if command else _command_for_up(values, file, name)
     confiner.inherit_command(remembered)
@@ -282,6 +281,7 @@ def enclosing(values: Values) -> Copy | None:
     likely_name = os.environ.get(APP_VARIABLE)
     for copy, record in sorted(known_copies(values), key=lambda each: each[1].name != likely_name):
         if record.name == likely_name or is_live(copy, record):
+            session.trust_runners_switch(copy)
             with suppress(SwitchError):  # its switch is down
                 programs = readiness.observe(copy.run_dir, record.digest).own_programs(record.digest)
                 if any(program.namespace == namespace for program in programs):

@@ -56,7 +56,7 @@ def up(values: Values, args: list[str]) -> int:
     if values.flag(up_arguments.FORGET.name) and not up_arguments.forget(values):
         return 0
     args = target.parts
-    plan, confiner = app_copy.load_for_up(values, target.file, target.command)
+    plan, confiner = app_copy.load_with_confiner(values, is_up=True, file=target.file, command=target.command)
     up_arguments.check_program(target, plan)
     keys = plan.select(args, with_needs=not distributed)
     placement = CopyPlacement(values, plan, "up")

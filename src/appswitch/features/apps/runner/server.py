@@ -32,6 +32,7 @@ from contextlib import suppress
 from appswitch.channel import runner_socket
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.features.apps import access, leftovers, logs
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
@@ -79,6 +80,14 @@ def _own_connection(fd: int) -> socket.socket | None:
     if uid in (0, os.geteuid()):
         return sock
     sock.close()
+    return None
+
+
+def _identity_if_roots(run_dir: RunDir) -> tuple[int, int] | None:
+    """Return the device and inode of a run directory that root owns. A command under `app run` cannot see the owner."""
+    with suppress(OSError):
+        if (info := os.lstat(run_dir.path)).st_uid == 0:
+            return info.st_dev, info.st_ino
     return None
 
 
@@ -293,6 +302,7 @@ class _Server:
             "hostnames": True,
             "dialers": True,
             "variables": True,
+            "roots_run_dir": _identity_if_roots(self._state.run_dir),
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,
