@@ -47,6 +47,10 @@ class Folder:
         """What a command inside the application gets from each target."""
         return self.app("run", "--", *self._part, "ask", *targets).stdout.split()
 
+    def serving(self, port):
+        """The words of a command that serves a port."""
+        return [*self._part, "serve", str(port)]
+
     def asking(self, first, port):
         """A shell's command that asks a port four times, after another command."""
         return f"{first}; {' '.join(self._part)} ask {f'{port} ' * 4}"
@@ -87,6 +91,21 @@ class Folder:
         self.wait_nothing_left()
         for log in self.switch.work.glob(".local/state/appswitch/apps/*/*/runner.log"):
             assert log.read_text() == ""
+
+
+def confine(folder, *options):
+    """Start the application in a sandbox that has what the tests' parts need."""
+    host = folder.switch
+    command = host._command(host.mode.program_owner)
+    (folder.path / "appswitch").symlink_to(command)
+    needed = ["--read", str(host.base / "part.py"), "--read", str(command), "--pass-env", "EVENTS"]
+    return folder.app("up", "-d", "--sandbox", *needed, *options, env={"TOKEN": "token"})
+
+
+def inside(folder, script, status=0):
+    """Run a script under `app run`, and return all its output."""
+    result = folder.app("run", "--", "sh", "-c", script, status=status, env={"TOKEN": "token"})
+    return result.stdout + result.stderr
 
 
 def _has_part(pid):

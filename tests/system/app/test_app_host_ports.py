@@ -13,7 +13,7 @@ from support.hosts import Hosts
 from support.policies import apply, rule
 from support.program import wait_until
 from system.app.fixtures import folder_on, own_host, roots_host
-from system.app.folders import Folder
+from system.app.folders import Folder, confine
 from system.kernel.using import KERNEL, need_hooks
 
 __all__ = ["folder_on", "own_host", "roots_host"]
@@ -144,6 +144,28 @@ def test_a_port_that_the_copy_has_bound_stays_its_own(folder_on, own_host, machi
     mall.write("app.toml", text + idle)
     mall.app("up", "-d")
     assert mall.ask("5432") == ["machine"]
+
+
+@pytest.mark.extended
+def test_the_advice_for_a_debuggers_port_works(folder_on, own_host, machine):
+    for port in (41000, 42000, 9100):
+        machine(own_host, port)
+    shop = folder_on(own_host, "debugged", '[web]\nrun = "SERVE 8000"')
+
+    def advice():
+        asker = shop.start("run", "--", "sh", "-c", shop.asking("true", 41000) + "; exec sleep 60")
+        wait_until(lambda: "--host-ports" in asker.errors(), asker.errors)
+        asker.stop()
+        return asker.errors()
+
+    shop.app("up", "-d")
+    assert "`appswitch app up --host-ports all`" in advice()
+    shop.app("up", "-d", "--host-ports", "all")
+    assert shop.ask("41000", "42000") == ["machine"] * 2
+    confine(shop)
+    assert "a fixed PORT, and use `appswitch app up --host-ports PORT`" in advice()
+    shop.app("up", "-d", "--host-ports", "9100")
+    assert shop.ask("9100", "42000") == ["machine", REFUSED]
 
 
 @pytest.mark.security

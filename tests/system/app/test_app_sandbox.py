@@ -9,6 +9,7 @@ import pytest
 
 from support.program import wait_until
 from system.app.fixtures import folder_on, own_host, roots_host
+from system.app.folders import confine, inside
 
 __all__ = ["folder_on", "own_host", "roots_host"]
 
@@ -31,20 +32,6 @@ PRELOAD = """
 #include <unistd.h>
 __attribute__((constructor)) static void loaded(void) { close(creat(access(SECRET, F_OK) ? INSIDE : OUTSIDE, 0666)); }
 """
-
-
-def confine(folder, *options):
-    """Start the application in a sandbox that has what the tests' parts need."""
-    host = folder.switch
-    command = host._command(host.mode.program_owner)
-    (folder.path / "appswitch").symlink_to(command)
-    needed = ["--read", str(host.base / "part.py"), "--read", str(command), "--pass-env", "EVENTS"]
-    return folder.app("up", "-d", "--sandbox", *needed, *options, env={"TOKEN": "token"})
-
-
-def inside(folder, script, status=0):
-    result = folder.app("run", "--", "sh", "-c", script, status=status, env={"TOKEN": "token"})
-    return result.stdout + result.stderr
 
 
 def test_a_confined_copy(own_host, folder_on):
@@ -75,7 +62,7 @@ def test_a_confined_copy(own_host, folder_on):
     script = """
         sed -i 's/own/edited/; $a expose = "7000:6379"' app.toml
         ./appswitch app restart web && ./appswitch app ps -o json > ps.json && ./appswitch app logs -n 20 web
-        for words in down up focus prune "down --all" "ps --all" "restart --as other" "restart db"; do
+        for words in down "up --no-sandbox" focus prune "down --all" "ps --all" "restart --as other" "restart db"; do
             ./appswitch app $words && exit 1
         done
         true

@@ -75,6 +75,29 @@ def test_a_program_with_a_list_is_not_advised_to_open_the_port_of_a_proxy():
     assert "add --host-port 3128" not in reason(Proxies(known=(PROXY,)))
 
 
+@pytest.mark.security
+@pytest.mark.parametrize(
+    ("is_copy", "confinement", "advice"),
+    [
+        (True, {}, "`appswitch app up --host-ports all`"),
+        (False, {}, "--host-port all "),
+        (True, {"is_sandboxed": True}, "`appswitch app up --host-ports 5432,PORT`"),
+        (True, {"restriction": RESTRICTION}, "`appswitch app up --host-ports 5432,PORT`"),
+        (False, {"is_sandboxed": True}, "--host-port PORT "),
+    ],
+)
+def test_advice_for_an_ephemeral_port_lasts_and_keeps_a_program_confined(is_copy, confinement, advice):
+    caller = Caller(Identity("web", IDENTITY.vip, (("app.file", "a"),) if is_copy else (), 1000), **confinement)
+
+    def reason(port):
+        return host_loopback.decide(
+            caller, (5432,), MachinePort(LOOPBACK4, port, MACHINE), Access(), [40001]
+        ).decision.reason
+
+    assert (advice in reason(40000), "4000" in reason(40000), "all" in reason(40000)) == (True, False, not confinement)
+    assert ("6379" in reason(6379), "40001" in reason(6379), "all" in reason(6379)) == (True, False, False)
+
+
 def test_an_audit_notes_a_proxy_among_the_host_ports():
     caller = Caller(IDENTITY, restriction=granting.restriction("example.test", True), proxies=Proxies(known=(PROXY,)))
     assert "proxy" in host_loopback.decide(caller, host_ports.ALL, PROXY_PORT, Access()).decision.unenforced.rule
