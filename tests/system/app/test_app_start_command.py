@@ -38,6 +38,7 @@ def test_a_command_runs_in_all_worktrees_and_only_for_its_user(worktrees, own_ho
     main, fix = worktrees("shop")
     main.write("package.json", '{"scripts": {"dev": "vite"}}')
     assert "run `appswitch app up -- npm run dev`" in main.app("up", "-d", status=1).stderr
+    assert "up --sandbox -- npm run dev`" in main.app("up", "--sandbox", status=1).stderr
     assert not main.processes()
 
     line = f'echo "[$PORT] [$1] [$A]"; {" ".join(main.serving(3000))} & exec {" ".join(main.serving(8000))}'
@@ -142,6 +143,7 @@ def test_a_folder_without_git_keeps_its_command_when_it_moves(own_host, folder_o
     plain.app("up", "-d")
     assert ports(plain) == {"main": [3000]}
     (plain.path / "Procfile").unlink()
+    assert "leave --sandbox out" in plain.app("up", "--forget-command", "--sandbox", status=2).stderr
     assert "nothing was started or stopped" in plain.app("up", "--forget-command").stderr
     plain.app("down")
     assert "has no app.toml" in plain.app("up", status=1).stderr
@@ -172,3 +174,6 @@ def test_a_confined_worktree_has_a_command_of_its_own(worktrees, own_host, folde
     main.app("up", "-d")
     fix.app("up", "-d", "--as", "confined")
     assert (ports(main), ports(fix)) == ({"main": [3000]}, {"main": [3001]})
+    (fix.path / "app.toml").unlink()
+    fix.app("up", "-d", "--as", "confined", "--no-sandbox")
+    assert ports(fix) == {"main": [3000]}

@@ -32,7 +32,6 @@ from appswitch.model.identity import Refusal, check_name
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
 _INHERITED_FILE = re.compile(r"/dev/stdin$|/dev/fd/|/proc/")
-_NO_SANDBOX = "--no-sandbox"
 
 
 def environment() -> dict[str, str]:
@@ -100,9 +99,7 @@ def _command_for_up(values: Values, file: Path, name: str) -> Sequence[str]:
     """Return the start command that a path stands for, if any: the remembered one, or else that of the running copy."""
     if not start_command.is_command(file):
         return ()
-    commands = RememberedCommands(values)
-    words = commands.read_shared(file.parent) if values.flag(_NO_SANDBOX) else commands.read(file.parent)
-    words = words or _running_command(values, file, name) or commands.read(file.parent)
+    words = RememberedCommands(values).read(file.parent) or _running_command(values, file, name)
     if not words:
         raise SwitchError(loader.missing_file_message(file.parent))
     return words
@@ -357,7 +354,7 @@ def _require_file(values: Values, *, is_up: bool = False) -> Path:
     if (file := find_file(values, is_up=is_up)) is not None:
         return file
     if os.path.isdir(start := _search_start(values)):
-        raise SwitchError(loader.missing_file_message(start))
+        raise SwitchError(loader.missing_file_message(start, is_confined=values.flag("--sandbox")))
     raise SwitchError(f"{start} does not exist: give --file an app.toml, a Procfile or their folder")
 
 

@@ -31,25 +31,22 @@ class RememberedCommands:
     def __init__(self, values: Values) -> None:
         self._homes = switches.state_homes(values)
         self._confinements = ConfinementStore(self._homes)
+        self._ends_sandbox = values.flag("--no-sandbox")
 
     def has(self, folder: Path) -> bool:
         """Return whether a folder has a command. One below a confined folder has none, because it cannot start."""
         if (confinement := self._confinement(folder)) is not None:
-            return bool(confinement.command)
+            return bool(confinement.command) or (self._ends_sandbox and self._shared(folder).exists())
         return self._confinements.confined_folder(releases.real(folder)) is None and self._shared(folder).exists()
 
-    def is_confined(self, folder: Path) -> bool:
-        return self._confinement(folder) is not None
+    def stays_confined(self, folder: Path) -> bool:
+        return not self._ends_sandbox and self._confinement(folder) is not None
 
     def read(self, folder: Path) -> Sequence[str]:
-        """Return the words of a folder's command, or none."""
-        if (confinement := self._confinement(folder)) is not None:
-            return confinement.command
-        return self.read_shared(folder)
-
-    def read_shared(self, folder: Path) -> Sequence[str]:
-        """Return the words of the command that the folder has in all worktrees that are not confined, or none."""
-        return self._shared(folder).read(_decode) or ()
+        """Return the words of a folder's command, or none. A folder that leaves its sandbox prefers the shared one."""
+        shared = None if self.stays_confined(folder) else self._shared(folder).read(_decode)
+        confinement = self._confinement(folder)
+        return shared or (confinement.command if confinement else ())
 
     def write(self, folder: Path, words: Sequence[str]) -> None:
         """Replace a folder's command, or without any words forget it."""
@@ -102,7 +99,7 @@ def _prefers_command(
     try:
         is_remembered = commands.has(folder)
         # An app.toml is meant for AppSwitch, but one in a confined folder may be the work of a confined program.
-        if file and not loader.is_procfile(file) and not (is_remembered and commands.is_confined(folder)):
+        if file and not loader.is_procfile(file) and not (is_remembered and commands.stays_confined(folder)):
             return False
     except SwitchError:  # the sandbox's settings are damaged, which is reported when the application is loaded
         is_remembered = file is None

@@ -23,6 +23,8 @@ from appswitch.features.apps.plan import Plan
 from appswitch.text.similar import similar_names
 
 FORGET = Option("--forget-command", "", "forget the command that was given after --, and use the folder's file")
+#: These options lose no effect if nothing starts.
+_OPTIONS_OF_FORGETTING = (FORGET.name, "--detach", "--file", "--as", "--run-dir", "--switch")
 
 
 class UpTarget(NamedTuple):
@@ -104,6 +106,8 @@ def forget(values: Values) -> bool:
     """Carry out --forget-command, and return whether a file remains for `up` to start. Raises SwitchError."""
     commands = RememberedCommands(values)
     file = app_copy.written_file(values)
+    if file is None and (unused := [each for each in values.given() if each not in _OPTIONS_OF_FORGETTING]):
+        raise UsageError(f"without an app.toml or Procfile, {FORGET.name} starts nothing: leave {unused[0]} out")
     folders = app_copy.search_folders(values)
     nearest = next((each for each in folders if commands.has(each) or (file and file.parent == each)), None)
     if nearest is not None and commands.has(nearest):

@@ -157,21 +157,25 @@ def unused_file_message(path: Path, start: Path) -> str | None:
     return f"using {display_path(path)}; for {other.name}, add --file {shlex.quote(display_path(other))}"
 
 
-def missing_file_message(folder: Path) -> str:
-    """Explain that a folder has no application file. Suggest the command that it implies, or how to run Compose."""
+def missing_file_message(folder: Path, *, is_confined: bool = False) -> str:
+    """Explain that a folder has no application file. Suggest the command that it implies, or how to run Compose.
+
+    With `is_confined`, the suggestion keeps the sandbox that the user has asked for.
+    """
+    up = "appswitch app up --sandbox" if is_confined else "appswitch app up"
     folders = search_folders(folder)
     for index, place in enumerate(folders):
         if command := implied_command.find(folders[index:]):
             where = f" in {place}" if index else ""
             return (
-                f"{folder} has no app.toml or Procfile, so nothing was started: to use the project's own command, "
-                f"run `appswitch app up -- {command}`{where}"
+                f"{folder} has no app.toml or Procfile: to start it by the project's own command, "
+                f"run `{up} -- {command}`{where}"
             )
     if compose := _nearest(folder, lambda place: _first_existing(place, _COMPOSE_NAMES)):
         return f"{folder} has no app.toml or Procfile, only {display_path(compose)}, and {_COMPOSE_ADVICE}"
     return (
         f"{folder} has no app.toml or Procfile: give the command that starts the project, as in "
-        "`appswitch app up -- CMD`, write a file (see `appswitch app --help`), or give --file"
+        f"`{up} -- CMD`, write a file (see `appswitch app --help`), or give --file"
     )
 
 
