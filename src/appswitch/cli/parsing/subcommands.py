@@ -97,7 +97,9 @@ class ParentCommand(Command):
         for option in self.accepted_options:
             takers = [name for name, command in self.subcommands.items() if _takes(command, option.name)]
             if values.flag(option.name) and subcommand.name not in takers and option.name not in self._tolerated:
-                hint = "write -- before the command" if "CMD" in subcommand.arguments else self._hints.get(option.name)
+                hint = None if subcommand.name in self.program_positions else self._hints.get(option.name)
+                if hint is None and "CMD" in subcommand.arguments:
+                    hint = "write -- before the command"
                 raise UsageError(f"{option.name} applies only to {', '.join(takers)}{f'; {hint}' if hint else ''}")
 
     def _as_command(self, subcommand: Subcommand, shared_options: tuple[Option, ...]) -> Command:
