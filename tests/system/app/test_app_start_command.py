@@ -111,7 +111,7 @@ def test_each_subcommand_finds_a_command(worktrees, own_host, folder_on):
     assert other_site.ask("3000") == ["mono-fix.site/main#1"]
 
     deeper = {"cwd": site.path / "src"}
-    assert site.app("run", "--", "sh", "-c", "echo $WORD", **deeper).stdout == "default\n"
+    assert site.app("run", "--", "sh", "-c", "echo ${WORD-unset}", **deeper).stdout == "unset\n"
     assert json.loads(site.app("check", "-o", "json", **deeper).stdout)[0]["folder"] == str(site.path)
     assert "site has the focus" in site.app("focus", **deeper).stdout
     assert "write it into an app.toml" in site.app("export", "systemd", "--to", "units", status=1).stderr

@@ -46,11 +46,10 @@ def test_words_that_are_no_command(tmp_path, words):
 
 
 def test_the_variables_of_a_command(tmp_path):
-    (tmp_path / ".env").write_text("A=file\nB=file\n")
     env = part_of(tmp_path, "A=${APPSWITCH_APP}", "PORT=3001", "x").env
-    assert (env["A"], env["B"], env["APPSWITCH_URL"]) == ("shop", "file", "http://shop.localhost:3001")
-    (tmp_path / ".env.local").write_text("B=local\n")
-    assert "B" not in part_of(tmp_path, "x").env
+    assert (env["A"], env["APPSWITCH_URL"]) == ("shop", "http://shop.localhost:3001")
+    (tmp_path / ".env").write_text("PORT=4000\n")  # the project's API reads this, and its front end must not
+    assert "PORT" not in part_of(tmp_path, "x").env
 
 
 def test_a_command_is_shown_without_control_characters():

@@ -27,11 +27,6 @@ def default_files(folder: Path) -> list[Path]:
     return [path] if os.path.lexists(path) and not os.path.isdir(path) else []
 
 
-def has_overrides(folder: Path) -> bool:
-    """Return whether a folder has a file such as .env.local, which shows that a framework reads its env files."""
-    return any(os.path.isfile(folder / name) for name in _OVERRIDE_NAMES)
-
-
 def is_optional(path: Path) -> bool:
     """Return whether a file may be missing although it is named. By convention, each developer writes their own."""
     return path.name.endswith(".local")

@@ -384,9 +384,10 @@ class _Loader:
         return procfile.parse(display_path(path), read_text(path, opener), port, options.formation, self._warn), paths
 
     def _command_env_paths(self, folder: Path) -> Sequence[Path]:
-        """Return the default env files of a start command. An exported .env must not hide a framework's other files."""
-        paths = self._env_paths(folder, None, "", 1)
-        return [] if env_files.has_overrides(folder) else paths
+        """Return no env files, because a start command reads its own. Warn if its worktree lacks them."""
+        if warning := _worktree_warning(folder):
+            self._warn(warning)
+        return []
 
     def _env_paths(self, folder: Path, names: Sequence[str] | None, file: str, line: int) -> list[Path]:
         """Return the env files that this line of `file` names, or the default one if `names` is None."""
