@@ -134,12 +134,23 @@ def readme_without_git() -> list[str]:
 
 
 def readme_worktrees() -> list[str]:
-    """Return the commands of the README's two worktrees, with a project to run them in."""
+    """Return the commands of the README's two worktrees, with a project to run them in.
+
+    Scripts take the place of npm and of the browser, which saves the page that it gets through its proxy.
+    """
     need("git")
+    scripts = {
+        "npm": "basename $PWD >index.html; exec python3 -m http.server 8000",
+        "chromium": 'for url; do :; done; curl -sSf -x "socks5h://127.0.0.1:${2##*:}" "$url" >>"$HOME/pages"',
+    }
     project = [
-        "mkdir notes && cd notes && export PORT=8000 && echo 'web: python3 -m http.server $PORT' > Procfile",
-        "git init -q && git add . && git commit -qm Start",
+        'mkdir -p "$HOME/scripts" && PATH="$HOME/scripts:$PATH"',
+        *(f"printf '#!/bin/sh\\n%s\\n' {shlex.quote(line)} >~/scripts/{name}" for name, line in scripts.items()),
+        "chmod +x ~/scripts/* && mkdir notes && cd notes && git init -q && git commit -qm Start --allow-empty",
     ]
-    both_copies = "curl -sSf http://notes.localhost:8000/ http://fix-notes.localhost:8000/"
+    both_copies = (
+        "curl -sSf http://notes.localhost:8000/ http://fix-notes.localhost:8000/ && "
+        "until grep -qx notes ~/pages && grep -qx fix ~/pages; do sleep 0.1; done"
+    )
     clean_up = "appswitch app down && cd ../notes && appswitch app down && appswitch down"
     return [*project, *_readme(with_git=True), both_copies, clean_up]

@@ -31,6 +31,9 @@ class Desktop:
         self.user = self.host.mode.program_owner
         self.bin = self.host.base / "bin"
         self.bin.mkdir()
+        self.temporary = self.host.work / "tmp"  # browsers leave their locks there
+        self.temporary.mkdir()
+        self.user.give(self.temporary)
         self.fake_browser = Path(shutil.copy(SOURCES / "fake_browser.py", self.host.base))
         self._folders = []
         self._servers = []
@@ -63,6 +66,9 @@ class Desktop:
 
     def install_fake(self, name, comment=""):
         write_script(self.bin / name, f'# {comment}\nexec {self.python} -S {self.fake_browser} "$@"')
+
+    def install_real(self, name, program, *options):
+        write_script(self.bin / name, f'TMPDIR={self.temporary} exec {need(program)} {" ".join(options)} "$@"')
 
     def fake_started(self):
         """Return what the last fake browser has recorded."""

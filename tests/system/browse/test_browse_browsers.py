@@ -10,7 +10,6 @@ import pytest
 from support.internet import RESOLVER, SEARCH_DOMAIN, destinations
 from support.needs import need
 from support.program import wait_until
-from support.sshd import write_script
 from system.browse.desktop import ALLOWED, desktop, own_desktop, result
 
 __all__ = ["desktop", "own_desktop"]
@@ -27,8 +26,7 @@ _HEADLESS = {
 @pytest.fixture(params=_HEADLESS)
 def browser(request, desktop):
     """The name of a wrapper that starts the browser without a screen."""
-    program, *options = _HEADLESS[request.param]
-    write_script(desktop.bin / request.param, f'exec {need(program)} {" ".join(options)} "$@"')
+    desktop.install_real(request.param, *_HEADLESS[request.param])
     return request.param
 
 

@@ -90,6 +90,17 @@ def test_the_window_survives_kills_and_an_upgrade(desktop):
 
 
 @pytest.mark.extended
+def test_a_window_does_not_keep_a_failed_copy_up(desktop):
+    shop = desktop.copy("shop")
+    foreground = shop.start("up", "--as", "review")
+    wait_until(lambda: "run `appswitch app browse --as review`" in foreground.errors(), lambda: str(foreground))
+    shop.app("up", "-d", "--as", "review")
+    desktop.proxy(shop)
+    kill(shop.ps()["web"]["pid"])
+    wait_until(lambda: not desktop.host.ask("ps"), lambda: f"the end of {desktop.host.ask('ps')}")
+
+
+@pytest.mark.extended
 def test_a_dialer_starts_no_switch(desktop):
     shop = desktop.copy("shop")
     shop.app("up", "-d")

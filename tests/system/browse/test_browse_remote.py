@@ -9,9 +9,8 @@ import pytest
 
 from support import modes
 from support.internet import Internet
-from support.needs import need
 from support.program import wait_until
-from support.sshd import SshServer, write_script
+from support.sshd import SshServer
 from system.browse.desktop import Desktop, result
 
 pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
@@ -38,7 +37,7 @@ def test_the_printed_commands_serve_a_laptop(appswitch_command, python):
             words = [*shlex.split(tunnel)[:-1], "plain"]  # the server's name in the laptop's settings
             laptop.host.programs.append(laptop.host.start(ssh.with_account(words, laptop.user), "ssh", modes.MYSELF))
             wait_until(lambda: laptop.get(port, "localhost:8000") == "shop", lambda: str(laptop.host.programs[-1]))
-            write_script(laptop.bin / "chromium", f'exec {need("chromium")} --headless --no-sandbox "$@"')
+            laptop.install_real("chromium", "chromium", "--headless", "--no-sandbox")
             script = f"PATH={laptop.bin}:$PATH; {browser} --remote-debugging-port=0 http://localhost:8000/probes.html"
             laptop.host.programs.append(laptop.host.start(["sh", "-c", script], "chromium", laptop.user))
             reached = result(shop.path, "probes")

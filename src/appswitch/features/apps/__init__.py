@@ -12,5 +12,6 @@ ready.
 Later commands find the runner's directory (`state.py`) with `discovery.py`, and talk to it with `session.py`. If it was
 killed, `leftovers.py` stops its parts. `reconcile.py` decides which copies `app up` keeps and replaces, under the lock
 of `folder_lock.py`. `systemd.py` generates units that run the parts without a runner.
-`sandbox/` confines a copy, and `access.py` keeps confined programs from controlling any.
+`sandbox/` confines a copy, and `access.py` keeps confined programs from controlling any. `browse/` extends a copy's
+localhost to a browser window.
 """

@@ -7,7 +7,8 @@ runner, a background process that starts and supervises its parts (`appswitch.fe
 and `switches` its switch. `placement` stops the copies that it replaces, and `old_switches` any unreachable switch in
 its way. `request` asks its runner to start parts, and `output` prints their logs. `sandbox` applies `up --sandbox`, and
 `inside` has the subcommands that work in that sandbox. `own_copy` directs those under any other `app run` to their
-copy. `up_arguments` recognizes the command of `up -- CMD`, and `remembered_commands` keeps it.
+copy. `up_arguments` recognizes the command of `up -- CMD`, and `remembered_commands` keeps it. `browse` opens a
+copy's window.
 """
 
 from appswitch.cli.commands.app.command import COMMAND as COMMAND

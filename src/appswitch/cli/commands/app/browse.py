@@ -81,8 +81,10 @@ def browse(values: Values, args: list[str]) -> int:
 
 def advice(values: Values, name: str) -> str:
     """Return the sentence with which `up` names this command."""
-    options = [word for option in ("--file", "--as") for text in values.all(option)[-1:] for word in (option, text)]
-    return f"for a window whose localhost is {name}'s, run `{shlex.join(['appswitch', 'app', 'browse', *options])}`"
+    chosen = ((option, values.one(option)) for option in ("--run-dir", "--file", "--as"))
+    options = [word for option, text in chosen if text for word in (option, text)]
+    command = shlex.join(["appswitch", "app", "browse", *options])
+    return f"for a window whose localhost is {name}'s, run `{command}`{' outside' if confine.is_nested() else ''}"
 
 
 def prune(values: Values) -> int:

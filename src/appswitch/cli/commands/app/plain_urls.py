@@ -51,5 +51,5 @@ def _warning(variables: Iterable[tuple[str, str]], unfocused: Collection[int]) -
     places, names = format_names(f"localhost:{port}" for _, port in found), format_names(name for name, _ in found)
     return (
         f"{places} in {logs.clean(names)} leads a browser to another copy, which has the focus: run "
-        f"`appswitch app focus`, or write ${{{URL_VARIABLE}}} instead"
+        f"`appswitch app browse` or `appswitch app focus`, or write ${{{URL_VARIABLE}}} instead"
     )

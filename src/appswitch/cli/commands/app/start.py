@@ -17,7 +17,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import host_ports, hosts, plain_urls, stop, switches, up_arguments
+from appswitch.cli.commands.app import browse, host_ports, hosts, plain_urls, stop, switches, up_arguments
 from appswitch.cli.commands.app.deploy import DeployOptions
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement
@@ -78,8 +78,8 @@ def up(values: Values, args: list[str]) -> int:
         warn(warning)
     on_started = partial(up_arguments.remember, values, plan) if target.command else None
     if values.flag("--detach"):
-        return _start_detached(request, on_started)
-    return _start_attached(request, on_started, all_parts=not args)
+        return _start_detached(request, on_started, advice=browse.advice(values, plan.name))
+    return _start_attached(request, on_started, browse.advice(values, plan.name), all_parts=not args)
 
 
 def _follow_move(values: Values, plan: Plan, placement: CopyPlacement) -> Plan:
@@ -223,11 +223,15 @@ def _command_folder(plan: Plan) -> str:
 
 
 def _start_detached(
-    request: StartRequest, on_started: Callable[[], None] | None = None, *, outlive_foreground: bool = True
+    request: StartRequest,
+    on_started: Callable[[], None] | None = None,
+    *,
+    advice: str = "",
+    outlive_foreground: bool = True,
 ) -> int:
     """Start the parts, wait until they are ready, print their URLs, and leave them running.
 
-    `on_started` is called if all have become ready.
+    `on_started` is called if all have become ready. `advice` follows the URLs.
 
     Without `outlive_foreground`, an application that runs in another command's foreground still stops with it.
     """
@@ -243,7 +247,7 @@ def _start_detached(
             return 128 + signum
         if request.needs_new_runner():
             request.stop_old_runner()
-            return _start_detached(request, on_started)
+            return _start_detached(request, on_started, advice=advice)
         if outlive_foreground or not request.has_joined:
             session.send("keep")  # the runner continues after this command has exited
         session.send("watch")  # requests the current states
@@ -257,6 +261,8 @@ def _start_detached(
         if plain.urls:  # not as URLs, because scripts expect those to always lead to this copy
             places = ", ".join(urlsplit(url).netloc for url in plain.urls)
             print_stderr(f"{request.plan.name} has the focus, so it is also at {places}")
+        if advice and status.urls(session.rows):
+            print_stderr(advice)
         if plain.warning:
             warn(plain.warning)
         if has_problems and not session.is_closed:
@@ -264,10 +270,12 @@ def _start_detached(
     return int(has_problems)
 
 
-def _start_attached(request: StartRequest, on_started: Callable[[], None] | None, *, all_parts: bool) -> int:
+def _start_attached(
+    request: StartRequest, on_started: Callable[[], None] | None, advice: str, *, all_parts: bool
+) -> int:
     """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them.
 
-    `on_started` is called if all have become ready.
+    `on_started` is called if all have become ready. `advice` follows the URLs.
     """
     printer, plan = Printer(request.names, 1), request.plan
     urls = (localhost_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
@@ -336,6 +344,7 @@ def _start_attached(request: StartRequest, on_started: Callable[[], None] | None
                     has_warned = True
                     warn(plain.warning)
                 printer.print_urls(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_urls | plain.urls)
+                print_stderr(advice)
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed

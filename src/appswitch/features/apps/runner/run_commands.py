@@ -27,7 +27,8 @@ class RunCommands:
             return True
         with suppress(SwitchError):  # without a switch, no command may control the application
             programs = readiness.observe(self._run_dir, self._digest).own_programs(self._digest)
-            if any(program.label == f"{program.name}/{COMMAND_PART}" for program in programs):
+            commands = (program for program in programs if not program.managed)  # a browser's dialer is managed
+            if any(program.label == f"{program.name}/{COMMAND_PART}" for program in commands):
                 self.valid_until = time.monotonic() + _CHECK_INTERVAL
                 return True
         return False
