@@ -167,6 +167,13 @@ def test_a_browser_that_fails_is_reported(desktop):
     assert "is no URL of http or https" in desktop.browse(shop, "file:///etc/passwd", status=2).stderr
     wait_for_no_proxy(desktop)
 
+    desktop.install_fake("chromium")
+    desktop.browse(shop)
+    write_script(desktop.bin / "chromium", "exit 0")  # it has passed the URL to the open window
+    desktop.browse(shop)
+    desktop.install_fake("chromium")  # it stays, as Firefox does with a dialog, and a window uses the proxy
+    assert "cannot reach its open window of review" in desktop.browse(shop, status=1).stderr
+
 
 def test_a_companys_proxy_is_used_for_the_outside(desktop):
     shop = desktop.copy("shop")

@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import os
 import shlex
-import signal
 import socket
-import subprocess
-import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
@@ -20,7 +17,7 @@ from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control import client, state_homes, wire
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import discovery, listing
-from appswitch.features.apps.browse import browsers, policies, profiles, proxy, settings, socks, urls
+from appswitch.features.apps.browse import browsers, policies, profiles, proxy, settings, socks, urls, window
 from appswitch.features.apps.browse.browsers import Browser
 from appswitch.features.apps.browse.profiles import BrowserDir, BrowserRecord
 from appswitch.features.apps.browse.proxy import ProxyConnection, ProxyOptions
@@ -29,19 +26,14 @@ from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.sandbox.store import ConfinementStore
 from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.features.sandbox.launch.paths import read_text
 from appswitch.launch import confine
 from appswitch.model.capabilities import FORWARDERS
 from appswitch.model.sandbox.user_folders import FIREFOX
 
 PROXY_ONLY = Option("--proxy-only", "", "start no browser, but serve the proxy until Ctrl-C, as for another machine")
 ANY_USER = Option("--any-user", "", "let every user of this machine use the proxy, as WSL needs")
-#: Seconds to wait for the runner, for the dialer, and for the browser's first connection.
+#: Seconds to wait for the runner, and for the dialer.
 _TIMEOUT = 60.0
-_POLL_INTERVAL = 0.1
-#: Seconds in which a second start of a browser passes its URL to the first, and exits.
-_HANDOVER_TIME = 15.0
-_LAST_LINES = 3
 _INSTRUCTIONS = """
 This proxy leads into {name} until you press Ctrl-C. To reach it from another machine, run this there:
 
@@ -75,7 +67,7 @@ def browse(values: Values, args: list[str]) -> int:
     url = _url(copy, record, args)
     browser = _find_browser(homes)
     with closing(_connect_proxy(values, directory, homes)) as connection:
-        _open_window(browser, directory, connection, url)
+        window.open_url(browser, directory, connection, url)
     return print_status(f"opened {url} in the window of {record.name}")
 
 
@@ -191,47 +183,6 @@ def _has_dialer(port: int) -> bool:
         probe.sendall(socks.GREETING)
         return probe.recv(len(socks.ACCEPTED)) == socks.ACCEPTED
     return False
-
-
-def _open_window(browser: Browser, directory: BrowserDir, connection: ProxyConnection, url: str) -> None:
-    """Start the browser, and wait until it uses the proxy, or has passed the URL to its open window."""
-    profile = directory.prepare_profile(browser.kind, browser.package_folder, connection.port)
-    command = settings.command(browser, directory.record.name, str(profile), connection.port, url)
-    was_open = bool(directory.browser_processes(browser.kind))
-    log = directory.browser_log(browser.kind, is_first=not was_open)
-    try:
-        connection.request_report()
-        child = _start(command, log)
-    except OSError as error:
-        raise SwitchError(f"cannot start {command[0]} ({error.strerror}): check {browsers.VARIABLE}") from None
-    program, started_at = os.path.basename(command[0]), time.monotonic()
-    while (age := time.monotonic() - started_at) < _TIMEOUT:
-        time.sleep(_POLL_INTERVAL)
-        code = child.poll()
-        if was_open and code is None and age < _HANDOVER_TIME:
-            continue  # a connection would prove nothing, because the open windows make their own
-        if (code == 0) if was_open and code is not None else connection.has_report():
-            return
-        if code or (code == 0 and not directory.browser_processes(browser.kind)):
-            raise SwitchError(f"{program} has exited without a window, with code {code}: {_last_lines(log)}")
-    raise SwitchError(
-        f"{program} has not used the proxy within {_TIMEOUT:g} seconds, so its window may show another copy: close it, "
-        f"and see {log}"
-    )
-
-
-def _start(command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
-    """Start a browser so that it outlasts the terminal and the worktree. Raises OSError."""
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    with open(log, "wb") as output:
-        return subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, cwd="/", start_new_session=True
-        )
-
-
-def _last_lines(log: Path) -> str:
-    lines = [line for line in map(str.strip, read_text(str(log)).splitlines()) if line]
-    return " ".join(lines[-_LAST_LINES:]) or "it wrote nothing"
 
 
 def _serve_proxy(directory: BrowserDir, connection: ProxyConnection) -> int:

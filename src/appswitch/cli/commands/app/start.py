@@ -16,8 +16,8 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import browse, host_ports, hosts, plain_urls, stop, switches, up_arguments
+from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app.deploy import DeployOptions
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement
