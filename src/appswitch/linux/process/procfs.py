@@ -124,10 +124,10 @@ def run_times(tid: int) -> RunTimes | None:
     return RunTimes(*map(int, fields[:3])) if fields else None
 
 
-def command(pid: int, limit: int = 4096) -> list[str]:
-    """Return the first `limit` bytes of a process's command line, which it can falsify, or [] if it has exited."""
+def command(pid: int) -> list[str]:
+    """Return a process's command line, which the process can falsify, or [] if it has exited."""
     with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
-        return file.read(limit).rstrip(b"\0").decode(errors="backslashreplace").split("\0")
+        return file.read(4096).rstrip(b"\0").decode(errors="backslashreplace").split("\0")
     return []
 
 

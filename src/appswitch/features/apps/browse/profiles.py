@@ -83,15 +83,16 @@ class BrowserDir:
         """Return the file for the output of a browser, or for that of a further start which only opens a tab."""
         return self.path / (f"{kind}.log" if is_first else f"{kind}-tab.log")
 
-    def browser_processes(self, kind: str = "") -> list[int]:
-        """Return the pids of this user's processes that were started with any of these profiles, or that of a kind."""
+    def browser_processes(self, profile: Path | None = None) -> list[int]:
+        """Return the pids of this user's processes that were started with one of the copy's profiles, or with any."""
+        wanted = str(profile) if profile else f"/{self.path.name}/"
         found = []
         for pid in procfs.processes():
             with suppress(OSError):
                 if os.stat(f"/proc/{pid}").st_uid == os.geteuid():
-                    line = " ".join(procfs.command(pid, limit=1 << 16))  # Chromium joins its arguments anyway
+                    line = " ".join(procfs.arguments(pid))  # Chromium joins its arguments anyway
                     has_profile = any(option in line for option in settings.PROFILE_OPTIONS)
-                    found += [pid] if has_profile and f"/{self.path.name}/{kind}" in line else []
+                    found += [pid] if has_profile and wanted in line else []
         return found
 
     def lock(self) -> int | None:

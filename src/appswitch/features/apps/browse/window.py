@@ -29,7 +29,7 @@ def open_url(browser: Browser, directory: BrowserDir, proxy: ProxyConnection, ur
     """Show a URL in the copy's window. Raises SwitchError."""
     profile = directory.prepare_profile(browser.kind, browser.package_folder, proxy.port)
     command = settings.command(browser, directory.record.name, str(profile), proxy.port, url)
-    earlier = set(directory.browser_processes(browser.kind))
+    earlier = set(directory.browser_processes(profile))
     log = directory.browser_log(browser.kind, is_first=not earlier)
     try:
         proxy.request_report()
@@ -40,7 +40,7 @@ def open_url(browser: Browser, directory: BrowserDir, proxy: ProxyConnection, ur
     while time.monotonic() - started_at < (_HANDOVER_TIMEOUT if earlier else _START_TIMEOUT):
         time.sleep(_POLL_INTERVAL)
         code = child.poll()
-        running = set(directory.browser_processes(browser.kind))
+        running = set(directory.browser_processes(profile))
         earlier &= running  # a browser that was closing leaves the URL to this one
         # The open windows make connections of their own, so with those a report proves nothing.
         if (code == 0) if earlier else proxy.has_report():
