@@ -47,7 +47,6 @@ def test_the_printed_commands_serve_a_laptop(appswitch_command, python):
             server.reset()
 
 
-@pytest.mark.also_secure
 def test_a_window_reaches_the_parts_on_another_host(appswitch_command, python):
     with machines(appswitch_command, modes.MODES[2]) as lab:
         lab.up()

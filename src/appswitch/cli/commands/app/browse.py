@@ -27,6 +27,7 @@ from appswitch.features.apps.sandbox.store import ConfinementStore
 from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
+from appswitch.linux.isolation import apparmor_label
 from appswitch.model.capabilities import FORWARDERS
 from appswitch.model.sandbox.user_folders import FIREFOX
 
@@ -55,6 +56,7 @@ def browse(values: Values, args: list[str]) -> int:
         )
     if args and values.flag(PROXY_ONLY.name):
         raise UsageError(f"{PROXY_ONLY.name} opens no window: leave the URL out")
+    apparmor_label.leave_own_profile()  # otherwise the browser would inherit it
     copy, record = app_copy.find(values)
     record = _check_runner(values, copy, record)
     client.require(copy.run_dir, {"`appswitch app browse`": FORWARDERS})  # programs could reach the proxy otherwise
