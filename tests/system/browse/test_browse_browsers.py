@@ -131,3 +131,13 @@ def test_the_same_page_gets_out_of_an_ordinary_browser(desktop, browser):
         assert reached == {"allowed": "allowed", "name": "denied", "address": "denied", "machine": "machine"}
         assert {"192.0.2.20", "192.0.2.21", "192.0.2.22", "192.0.2.24"} <= destinations(packets())
     assert {"stun.denied.example", "preconnect.denied.example"} <= set(desktop.lab.asked)
+
+
+@pytest.mark.security
+def test_a_chromium_that_ignores_the_proxy_reaches_nothing(desktop):
+    shop = desktop.copy("shop")
+    shop.app("up", "-d")
+    desktop.install_real("chromium", "chromium", "--headless", "--no-sandbox", "--no-proxy-server", "--dump-dom")
+    assert "has exited without a window" in desktop.browse(shop, "127.0.0.1:7000", status=1).stderr
+    [log] = desktop.host.work.glob(".local/state/appswitch/browsers/shop-*/chromium.log")
+    assert "ERR_NAME_NOT_RESOLVED" in log.read_text()
