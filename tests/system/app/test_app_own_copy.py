@@ -42,13 +42,15 @@ def test_a_shell_controls_its_own_copy(own_host, folder_on):
         rm -f .env; cp app.toml own.toml; mv -f own.toml app.toml  # these belong to root
         printf 'NEW=new\\nLIST=a:${{LIST}}\\n' > .env
         printf '[cache]\\nrun = "{" ".join(shop.serving(6379))}"' >> app.toml
-        $app restart web && cd {other.path} && $app up -d && $app logs web && $app ps -o json > {shop.path}/ps.json
+        $app restart web && cd / && $app up -d && cd {other.path} && ! $app up -d -- true && $app logs web &&
+            $app ps -o json > {shop.path}/ps.json
         $app run -- sh -c 'echo "ran with $MINE"; exit 7'
     """
     result = shop.app("run", "--as", "review", "--", "sh", "-c", script, status=7)
     shop.app("down", "--as", "review")
     assert "[] [new] [a:outside] []" in result.stdout
     assert "ran with mine" in result.stdout
+    assert "cannot start this folder's application" in result.stderr
     assert "acts on that copy, and not on this folder's" in result.stderr
     rows = json.loads((shop.path / "ps.json").read_text())
     assert [(row["name"], row["state"]) for row in rows] == [("review/web", "ready"), ("review/cache", "ready")]

@@ -61,7 +61,9 @@ def test_a_command_wins_over_a_procfile_until_it_is_forgotten(worktrees):
     main.app("up", "-d", "--", "web")
     assert "instead of Procfile" in main.app("up", "-d", "--", *main.serving(3000)).stderr
     assert (ports(main), main.events("stopped")) == ({"main": [3000]}, ["web"])
+    assert "not remembered. Its last lines:\nmain | 1.2\n" in main.app("up", "-d", "--", "echo", "1.2").stderr
     assert "instead of Procfile" in fix.app("up", "-d").stderr
+    assert ports(fix) == {"main": [3000]}
     assert "not the remembered command" in main.app("up", "-d", "--", "web").stderr
     assert ports(main) == {"web": [5000]}
 

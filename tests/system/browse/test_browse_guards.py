@@ -136,7 +136,14 @@ def test_a_confined_program_gets_no_window_and_no_dialer(desktop):
         assert "does not work inside a sandbox" in refused.stderr
     assert desktop.processes("appswitch-socks") == []
     shop.app("up", "-d", "--no-sandbox")
-    assert "in a terminal outside" in shop.app("run", "--", str(command), "app", "browse", status=1).stderr
+    for words in (["--proxy-only"], ["--any-user"]):
+        assert "a terminal outside" in shop.app("run", "--", str(command), "app", "browse", *words, status=1).stderr
+
+    desktop.install_fake("chromium")
+    shop.write("app.toml", f'egress-allow = ["allowed.example"]\n[web]\nrun = "{desktop.python} -S serve.py ::1 8000"')
+    shop.app("up", "-d", env={"BROWSER": str(desktop.bin / "chromium")})
+    assert "cannot control an application" in shop.app("run", "--", str(command), "app", "browse", status=1).stderr
+    assert desktop.processes("appswitch-socks") == []
 
 
 def test_no_sandbox_sees_a_profile(desktop):

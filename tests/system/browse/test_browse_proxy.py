@@ -13,9 +13,9 @@ import pytest
 from support import released, squid
 from support.program import DEADLINE, wait_until
 from support.sshd import write_script
-from system.browse.desktop import ALLOWED, desktop, own_desktop
+from system.browse.desktop import ALLOWED, desktop, own_desktop, roots_desktop
 
-__all__ = ["desktop", "own_desktop"]
+__all__ = ["desktop", "own_desktop", "roots_desktop"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
@@ -173,6 +173,30 @@ def test_a_browser_that_fails_is_reported(desktop):
     desktop.browse(shop)
     desktop.install_fake("chromium")  # it stays, as Firefox does with a dialog, and a window uses the proxy
     assert "cannot reach its open window of review" in desktop.browse(shop, status=1).stderr
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("desktop", ["own_desktop", "roots_desktop"], indirect=True)
+def test_a_server_and_a_shell_open_their_own_copys_window(desktop):
+    shop, fix = desktop.copy("shop"), desktop.copy("fix")
+    desktop.install_fake("chromium")
+    shop.app("up", "-d")
+    opens_page = f"{desktop.python} -m webbrowser http://localhost:8000/opened"
+    server = f"{opens_page} & exec {desktop.python} -S serve.py 127.0.0.1 8000"
+    fix.app("up", "-d", "--", server, env={"BROWSER": str(desktop.bin / "chromium")})
+    wait_until((desktop.host.work / "browser.json").exists, lambda: fix.app("logs").stdout)
+    browser = desktop.fake_started()
+    assert browser["arguments"][-1] == "http://localhost:8000/opened"
+    fix.app("restart", "--file", str(fix.path), env={"BROWSER": "none"})  # a browser inside the copy would end here
+    assert desktop.get(browser["port"], PAGE) == "fix"
+    desktop.close_browsers()
+
+    fix.app("up", "-d", env={"BROWSER": str(desktop.bin / "chromium")})
+    inside = ["run", "--", "env", "BROWSER=false", str(desktop.host._command(desktop.user)), "app", "browse"]
+    assert fix.app(*inside, "/a").stdout == "opened http://localhost:8000/a in the window of fix\n"
+    assert "shop is a copy" in fix.app(*inside, "shop", status=2).stderr
+    assert "a terminal outside" in fix.app(*inside, "--file", str(shop.path), status=1).stderr
+    fix.app("up", "--forget-command", "-d")
 
 
 def test_a_companys_proxy_is_used_for_the_outside(desktop):

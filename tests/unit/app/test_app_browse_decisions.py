@@ -8,7 +8,7 @@ import pytest
 
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.browse import browsers, policies, socks, upstream, urls
-from appswitch.features.apps.browse.socks import Destination
+from appswitch.features.apps.browse.socks import SocksTarget
 from appswitch.features.apps.browse.upstream import UpstreamProxies
 
 UBUNTU_FIREFOX = '#!/bin/sh\nif ! [ -x /snap/bin/firefox ]; then exit 1; fi\nexec /snap/bin/firefox "$@"\n'
@@ -116,7 +116,7 @@ def row(part, ports, opened=(), host="shop"):
     ],
 )
 def test_the_default_url_is_that_of_the_front_end(rows, url):
-    assert urls.default("shop", rows) == url
+    assert next(iter(urls.pages("shop", rows)), None) == url
 
 
 @pytest.mark.parametrize(
@@ -156,7 +156,7 @@ def test_a_request_is_parsed_only_when_it_is_whole():
             address = bytes([len(host)]) + host.encode()
         request = bytes([5, 1, 0, kind]) + address + port.to_bytes(2)
         assert not any(socks.parse_request(request[:end]) for end in range(len(request)))
-        assert socks.parse_request(request + rest) == (Destination(host.lower(), port), rest)
+        assert socks.parse_request(request + rest) == (SocksTarget(host.lower(), port), rest)
 
 
 @pytest.mark.parametrize(
@@ -171,7 +171,7 @@ def test_a_request_is_parsed_only_when_it_is_whole():
     ],
 )
 def test_other_messages_are_refused(parse, data, answer):
-    with pytest.raises(socks.Unsupported) as refusal:
+    with pytest.raises(socks.SocksRefusal) as refusal:
         parse(data)
     assert refusal.value.answer[:2] == answer
 
@@ -180,7 +180,7 @@ def test_a_companys_proxy_is_used_only_for_the_outside():
     proxies = UpstreamProxies({"HTTPS_PROXY": "proxy.example:3128", "no_proxy": ".corp.example,10.0.0.0/8"})
     direct = ["localhost", "a.localhost.", "127.0.0.2", "::1", "0.0.0.0", "api", "git.corp.example", "10.1.2.3", "a..b"]
     hosts = [*direct, "example.org", "192.0.2.1", "2001:db8::1"]
-    assert [host for host in hosts if not proxies.may_apply(Destination(host, 443))] == direct
+    assert [host for host in hosts if not proxies.may_apply(SocksTarget(host, 443))] == direct
     assert proxies.for_plain is None
     assert UpstreamProxies({"all_proxy": "socks5://proxy.example"}).unusable == ["all_proxy"]
 
@@ -189,7 +189,7 @@ def test_a_plain_request_gets_the_form_for_a_proxy():
     proxy = UpstreamProxies({"http_proxy": "http://ann:p%40ss@proxy.example:3128/"}).for_plain
     request = b"POST /a HTTP/1.1\r\nHost: example.org\r\nConnection: keep-alive\r\n\r\nbody"
     assert upstream.is_plain_request(request)
-    assert proxy.plain_request(Destination("example.org", 80), request) == (
+    assert proxy.plain_request(SocksTarget("example.org", 80), request) == (
         b"POST http://example.org/a HTTP/1.1\r\nHost: example.org\r\n"
         b"Proxy-Authorization: Basic YW5uOnBAc3M=\r\nConnection: close\r\n\r\nbody"
     )

@@ -8,7 +8,7 @@ from appswitch.model.apps import focus, opening_http
 from appswitch.model.apps.focus import FocusState, RankedCopy
 from appswitch.model.apps.opening import Opening
 from appswitch.model.apps.opening_http import MAX_HEAD
-from appswitch.model.apps.page_requests import Head, Page, closing_head, read_head
+from appswitch.model.apps.page_requests import Page, RequestHead, closing_head, read_head
 from appswitch.model.apps.page_routing import PageRoutes
 from appswitch.model.apps.url_names import NameOwner, url_host
 
@@ -48,7 +48,7 @@ def request(*headers, method="GET", newline="\r\n"):
     ],
 )
 def test_the_page_of_a_request(headers, page):
-    assert read_head(request(*headers)) == Head(page, is_final=True)
+    assert read_head(request(*headers)) == RequestHead(page, is_final=True)
 
 
 @pytest.mark.security
@@ -81,11 +81,11 @@ def test_a_request_that_hides_its_page_can_be_made_the_last_of_its_connection():
 
 
 def test_only_complete_lines_within_the_limit_count():
-    assert read_head(request(ORIGIN)[:-4]) == Head(None, is_final=False)
-    assert read_head(request(ORIGIN)[:-2]) == Head(FIX, is_final=False)
+    assert read_head(request(ORIGIN)[:-4]) == RequestHead(None, is_final=False)
+    assert read_head(request(ORIGIN)[:-2]) == RequestHead(FIX, is_final=False)
     cookie = "Cookie: " + "x" * MAX_HEAD
-    assert read_head(request(ORIGIN, cookie)) == Head(FIX, is_final=True)
-    assert read_head(request(cookie, ORIGIN)) == Head(None, is_final=True)
+    assert read_head(request(ORIGIN, cookie)) == RequestHead(FIX, is_final=True)
+    assert read_head(request(cookie, ORIGIN)) == RequestHead(None, is_final=True)
 
 
 def test_a_final_result_does_not_depend_on_how_bytes_arrive():

@@ -33,7 +33,7 @@ def run_arguments(run_dir: RunDir, options: Sequence[str], command: Sequence[str
 
 def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:
     """Return the argv of this installation's `appswitch run`."""
-    return [*_own_command(), *run_arguments(run_dir, options, command)]
+    return [*own_command(), *run_arguments(run_dir, options, command)]
 
 
 def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
@@ -50,7 +50,7 @@ def start(
     the modules that this process has pinned, and never reaches Popen's exec.
     """
     return subprocess.Popen(
-        [*_own_command(), *arguments],
+        [*own_command(), *arguments],
         stdin=stdin,
         stdout=output,
         stderr=output,
@@ -61,7 +61,7 @@ def start(
     )
 
 
-def _own_command() -> list[str]:
+def own_command() -> list[str]:
     """Return the argv of this installation's `appswitch`. Its Python ignores the part's PYTHONPATH and the like."""
     path = [os.path.abspath(entry) for entry in sys.path if entry]
     code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"

@@ -26,7 +26,7 @@ class Page(NamedTuple):
     port: int
 
 
-class Head(NamedTuple):
+class RequestHead(NamedTuple):
     """What the head of a request says so far. Once `is_final` is true, more bytes do not change it.
 
     `hides_page` is true for the complete head of a request that a page of another site has made without naming itself.
@@ -37,7 +37,7 @@ class Head(NamedTuple):
     hides_page: bool = False
 
 
-def read_head(data: bytes) -> Head:
+def read_head(data: bytes) -> RequestHead:
     """Read the complete header lines among the first MAX_HEAD bytes of an HTTP/1 request."""
     is_full, data = len(data) >= MAX_HEAD, data[:MAX_HEAD].lstrip(b"\r\n")
     end = _END.search(data)
@@ -48,9 +48,9 @@ def read_head(data: bytes) -> Head:
         headers.setdefault(name, value.strip(b" \t\r"))
     is_final = is_full or end is not None
     if _is_navigation(request_line, headers):
-        return Head(None, is_final)
+        return RequestHead(None, is_final)
     page = _page(headers)
-    return Head(page, is_final, hides_page=page is None and end is not None and _may_be_from_page(headers))
+    return RequestHead(page, is_final, hides_page=page is None and end is not None and _may_be_from_page(headers))
 
 
 def closing_head(data: bytes) -> tuple[int, bytes]:

@@ -13,6 +13,8 @@ text = " ".join(arguments)
 if "--profile" in arguments:
     text = Path(arguments[arguments.index("--profile") + 1], "user.js").read_text()
 port = int(re.search(r'(?:invalid:|socks_port", )(\d+)', text)[1])
-Path.home().joinpath("browser.json").write_text(json.dumps({"pid": os.getpid(), "port": port, "arguments": arguments}))
+record = Path.home() / f"browser.{os.getpid()}"
+record.write_text(json.dumps({"pid": os.getpid(), "port": port, "arguments": arguments}))
+record.replace(record.with_suffix(".json"))
 with socket.create_connection(("127.0.0.1", port)):  # the proxy cannot tell the user of a closed connection
     signal.pause()

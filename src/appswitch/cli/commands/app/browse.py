@@ -22,6 +22,7 @@ from appswitch.features.apps.browse.browsers import Browser
 from appswitch.features.apps.browse.profiles import BrowserDir, BrowserRecord
 from appswitch.features.apps.browse.proxy import ProxyConnection, ProxyOptions
 from appswitch.features.apps.browse.upstream import UpstreamProxies
+from appswitch.features.apps.file.document import format_names
 from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.sandbox.store import ConfinementStore
 from appswitch.features.apps.session import Session
@@ -51,9 +52,7 @@ For Firefox, copy {file} into a new profile.
 def browse(values: Values, args: list[str]) -> int:
     """Open a URL, or the copy's own, in the copy's window."""
     if confine.is_nested():
-        raise SwitchError(
-            "this command runs under AppSwitch, where no program can use a window's proxy: run it in a terminal outside"
-        )
+        return _ask_own_runner(values, args)
     if args and values.flag(PROXY_ONLY.name):
         raise UsageError(f"{PROXY_ONLY.name} opens no window: leave the URL out")
     apparmor_label.leave_own_profile()  # otherwise the browser would inherit it
@@ -66,19 +65,44 @@ def browse(values: Values, args: list[str]) -> int:
     if values.flag(PROXY_ONLY.name):
         with closing(_connect_proxy(values, directory, homes)) as connection:
             return _serve_proxy(directory, connection)
-    url = _url(copy, record, args)
+    pages = urls.pages(record.name, listing.rows(record, listing.observe(copy.run_dir, record), has_runner=True))
+    url = _url(values, record, pages, args)
     browser = _find_browser(homes)
     with closing(_connect_proxy(values, directory, homes)) as connection:
         window.open_url(browser, directory, connection, url)
-    return print_status(f"opened {url} in the window of {record.name}")
+    print_status(f"opened {url} in the window of {record.name}")
+    if not args and pages[1:]:
+        print_stderr(f"it also serves {format_names(pages[1:])}")
+    return 0
+
+
+def _ask_own_runner(values: Values, args: list[str]) -> int:
+    """Have the runner open the window of the copy in which this command runs. Raises SwitchError."""
+    own = app_copy.enclosing(values)
+    has_options = values.flag(PROXY_ONLY.name) or values.flag(ANY_USER.name)
+    if own is None or has_options or app_copy.find(values)[0].path != own[0].path:
+        raise SwitchError(
+            "under AppSwitch, this command only opens its own copy's window: run it in a terminal outside"
+        )
+    copy, record = own
+    _check_runner(values, copy, record)
+    if (sock := copy.connect()) is None:
+        raise SwitchError(f"{record.name} is stopping: run `appswitch app up` outside")
+    with closing(Session(copy, sock, lambda *_: None)) as session:
+        exit_code, lines = session.ask("browse", url=args)
+    for line in lines:
+        if line.startswith("appswitch: "):
+            print_stderr(line.removeprefix("appswitch: "))
+        else:
+            print_status(line)
+    return int(exit_code)
 
 
 def advice(values: Values, name: str) -> str:
     """Return the sentence with which `up` names this command."""
     chosen = ((option, values.one(option)) for option in ("--run-dir", "--file", "--as"))
-    options = [word for option, text in chosen if text for word in (option, text)]
-    command = shlex.join(["appswitch", "app", "browse", *options])
-    return f"for a window whose localhost is {name}'s, run `{command}`{' outside' if confine.is_nested() else ''}"
+    options = [word for option, text in chosen if text and not confine.is_nested() for word in (option, text)]
+    return f"for a window whose localhost is {name}'s, run `{shlex.join(['appswitch', 'app', 'browse', *options])}`"
 
 
 def prune(values: Values) -> int:
@@ -113,14 +137,15 @@ def _check_runner(values: Values, copy: StateDir, record: CopyRecord) -> CopyRec
                     "then `up`"
                 )
             return record._replace(parts=session.rows)
-    problem = app_copy.not_running_message(values, record)
-    raise SwitchError(f"{problem}: a window needs a copy that `appswitch app up` has started on this host")
+    raise SwitchError(f"{record.name} is not running from `appswitch app up` on this host: start it with that")
 
 
-def _url(copy: StateDir, record: CopyRecord, args: Sequence[str]) -> str:
-    """Return the URL to open. Raises SwitchError or UsageError."""
-    rows = listing.rows(record, listing.observe(copy.run_dir, record), has_runner=True)
-    default = urls.default(record.name, rows)
+def _url(values: Values, record: CopyRecord, pages: Sequence[str], args: Sequence[str]) -> str:
+    """Return the URL to open, given those of the copy's pages. Raises SwitchError or UsageError."""
+    names = [each.name for _, each in app_copy.live_copies(values)]
+    for name in (name for name in names for word in args if word.strip().lower() in (name, name.partition(".")[0])):
+        raise UsageError(f"{args[0].strip()} is a copy: run this in its folder, or write http://{name} for that host")
+    default = next(iter(pages), None)
     try:
         url = urls.complete(args[0], default) if args else default
     except ValueError as error:

@@ -184,7 +184,7 @@ _BROWSE = Subcommand(
     examples=("", "http://localhost:3000/login", "/admin", "--proxy-only"),
     details="""
 The window reaches exactly what `app run` reaches, and keeps its cookies in a profile for this copy. $BROWSER chooses
-Chromium, Chrome or Firefox. The command returns when the window is open. It does not work under AppSwitch.""",
+Chromium, Chrome or Firefox. The command returns when the window is open. It does not work in a sandbox.""",
 )
 _RUN = Subcommand(
     "run",

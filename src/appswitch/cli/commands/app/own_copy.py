@@ -24,7 +24,7 @@ from appswitch.launch import confine
 #: These subcommands mean the caller's copy in any folder.
 _ALWAYS_OWN = ("ps", "logs", "restart", "up", "run")
 #: These mean it unless the current folder has another application.
-_OWN_BY_DEFAULT = ("down", "attach", "focus")
+_OWN_BY_DEFAULT = ("down", "attach", "focus", "browse")
 
 
 def prepare(name: str, values: Values, args: list[str]) -> None:
@@ -41,6 +41,11 @@ def prepare(name: str, values: Values, args: list[str]) -> None:
     if _is_in_other_application(values, Path(record.file)):
         if values.flag("--file") or name in _OWN_BY_DEFAULT:
             return
+        if name == "up":  # the user probably means to start that folder's
+            raise SwitchError(
+                f"this command runs in {record.name}, so it cannot start this folder's application: run it outside, or "
+                f"in {os.path.dirname(record.file)}"
+            )
         print_stderr(f"this command runs in {record.name}, so it acts on that copy, and not on this folder's")
     if name == "run":
         inside.become_command(values, args)

@@ -76,7 +76,7 @@ def up(values: Values, args: list[str]) -> int:
     host_ports.prepare_up(values, plan, placement.state)
     if not placement.state.has_runner() and (warning := gradle.shared_home_warning(plan, app_copy.environment())):
         warn(warning)
-    on_started = partial(up_arguments.remember, values, plan) if target.command else None
+    on_started = partial(up_arguments.on_started, values, request) if target.command else None
     if values.flag("--detach"):
         return _start_detached(request, on_started, advice=browse.advice(values, plan.name))
     return _start_attached(request, on_started, browse.advice(values, plan.name), all_parts=not args)

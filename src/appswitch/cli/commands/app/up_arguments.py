@@ -13,10 +13,12 @@ from typing import NamedTuple
 
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app.remembered_commands import RememberedCommands
+from appswitch.cli.commands.app.request import StartRequest
 from appswitch.cli.commands.app.sandbox import opener_for
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control.errors import SwitchError
+from appswitch.features.apps import status
 from appswitch.features.apps.file import loader, releases, start_command
 from appswitch.features.apps.file.reading import display_path
 from appswitch.features.apps.plan import Plan
@@ -143,7 +145,15 @@ def announce(values: Values, target: UpTarget, plan: Plan) -> None:
     print_stderr(text)
 
 
-def remember(values: Values, plan: Plan) -> None:
+def on_started(values: Values, request: StartRequest) -> None:
+    """Remember a newly given command, unless it has exited at once, as a test or a mistake does. Raises SwitchError."""
+    if exited := [row for row in request.session.rows if row.state == status.EXITED]:
+        request.errors.print_last_lines(exited[0], "the command has exited, so it is not remembered")
+    else:
+        _remember(values, request.plan)
+
+
+def _remember(values: Values, plan: Plan) -> None:
     """Remember the plan's command for its folder. Raises SwitchError."""
     RememberedCommands(values).write(Path(plan.file).parent, plan.command)
 
@@ -151,4 +161,4 @@ def remember(values: Values, plan: Plan) -> None:
 def follow_move(values: Values, plan: Plan, former_repository: str) -> None:
     """Remember the command of a repository that has moved under its new path. Raises SwitchError."""
     if plan.command and former_repository and not RememberedCommands(values).has(Path(plan.file).parent):
-        remember(values, plan)
+        _remember(values, plan)

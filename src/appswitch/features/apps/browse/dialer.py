@@ -16,7 +16,7 @@ from contextlib import ExitStack, suppress
 from typing import NoReturn, TypeVar
 
 from appswitch.features.apps.browse import socks, tasks, upstream
-from appswitch.features.apps.browse.socks import Destination
+from appswitch.features.apps.browse.socks import SocksTarget
 from appswitch.features.apps.browse.upstream import UpstreamProxies, UpstreamProxy
 from appswitch.gateway.splice import Splices
 from appswitch.header import http_connect
@@ -93,7 +93,7 @@ class _Handshake:
         try:
             while (parsed := parser(self._data)) is None:
                 self._data += await self._sockets.receive(self._client, _TIMEOUT)
-        except socks.Unsupported as refusal:
+        except socks.SocksRefusal as refusal:
             await self._answer(refusal.answer)
             raise ConnectionAbortedError from None
         message, self._data = parsed
@@ -107,7 +107,7 @@ class _Handshake:
         self._undo.callback(server.close)
         return server
 
-    async def _directly(self, destination: Destination) -> _socket.socket:
+    async def _directly(self, destination: SocksTarget) -> _socket.socket:
         try:
             server = await self._connect(*destination)
         except OSError as error:
@@ -116,7 +116,7 @@ class _Handshake:
         await self._answer(socks.reply(0))
         return server
 
-    async def _through_proxy(self, destination: Destination) -> _socket.socket:
+    async def _through_proxy(self, destination: SocksTarget) -> _socket.socket:
         await self._answer(socks.reply(0))  # only the client's first bytes tell what the proxy is to be asked
         with suppress(TimeoutError):
             while upstream.may_become_request(self._data) and len(self._data) < _MAX_HEAD_SIZE:
@@ -136,7 +136,7 @@ class _Handshake:
             await self._open_tunnel(server, proxy, destination)
         return server
 
-    async def _open_tunnel(self, server: _socket.socket, proxy: UpstreamProxy, destination: Destination) -> None:
+    async def _open_tunnel(self, server: _socket.socket, proxy: UpstreamProxy, destination: SocksTarget) -> None:
         response = http_connect.ResponseReader()
         try:
             await self._sockets.send(server, proxy.tunnel_request(destination), _TIMEOUT)

@@ -22,14 +22,14 @@ _GENERAL_FAILURE, _COMMAND_NOT_SUPPORTED, _ADDRESS_NOT_SUPPORTED = 1, 7, 8
 _REPLY_CODES = {0: 0, errno.EACCES: 2, errno.ENETUNREACH: 3, errno.EHOSTUNREACH: 4, errno.ECONNREFUSED: 5}
 
 
-class Destination(NamedTuple):
+class SocksTarget(NamedTuple):
     """Where a client wants to connect. `host` is a lower-case name, or an address without brackets."""
 
     host: str
     port: int
 
 
-class Unsupported(Exception):
+class SocksRefusal(Exception):
     """The client has sent something that is not served. It is to get `answer`, which may be empty."""
 
     def __init__(self, answer: bytes) -> None:
@@ -38,25 +38,25 @@ class Unsupported(Exception):
 
 
 def parse_greeting(data: bytes) -> tuple[bytes, bytes] | None:
-    """Return the methods in a client's first message and the remaining data, or None for more. Raises Unsupported."""
+    """Return the methods in a client's first message and the remaining data, or None for more. Raises SocksRefusal."""
     _check_version(data)
     if len(data) < 2 or len(data) < (end := 2 + data[1]):
         return None
     if _NO_AUTHENTICATION not in data[2:end]:
-        raise Unsupported(bytes([_VERSION, _NO_METHOD]))
+        raise SocksRefusal(bytes([_VERSION, _NO_METHOD]))
     return data[2:end], data[end:]
 
 
-def parse_request(data: bytes) -> tuple[Destination, bytes] | None:
+def parse_request(data: bytes) -> tuple[SocksTarget, bytes] | None:
     """Like `parse_greeting`, for a client's second message."""
     _check_version(data)
     if len(data) < 5:
         return None
     _, command, _, kind, length = data[:5]
     if command != _CONNECT:
-        raise Unsupported(_reply(_COMMAND_NOT_SUPPORTED))
+        raise SocksRefusal(_reply(_COMMAND_NOT_SUPPORTED))
     if (end := {_IPV4: 8, _IPV6: 20, _NAME: 5 + length}.get(kind)) is None:
-        raise Unsupported(_reply(_ADDRESS_NOT_SUPPORTED))
+        raise SocksRefusal(_reply(_ADDRESS_NOT_SUPPORTED))
     if len(data) < end + 2:
         return None
     if kind == _NAME:
@@ -64,13 +64,13 @@ def parse_request(data: bytes) -> tuple[Destination, bytes] | None:
     else:
         host = socket.inet_ntop(socket.AF_INET if kind == _IPV4 else socket.AF_INET6, data[4:end]).encode()
     if not _HOST.fullmatch(host):
-        raise Unsupported(reply(errno.EHOSTUNREACH))
-    return Destination(host.decode(), int.from_bytes(data[end : end + 2])), data[end + 2 :]
+        raise SocksRefusal(reply(errno.EHOSTUNREACH))
+    return SocksTarget(host.decode(), int.from_bytes(data[end : end + 2])), data[end + 2 :]
 
 
 def _check_version(data: bytes) -> None:
     if data and data[0] != _VERSION:  # a page's own request for the proxy's port begins with a letter, or with TLS
-        raise Unsupported(b"")
+        raise SocksRefusal(b"")
 
 
 def reply(error: int) -> bytes:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 from urllib.parse import unquote
 
-from appswitch.features.apps.browse.socks import Destination
+from appswitch.features.apps.browse.socks import SocksTarget
 from appswitch.header import http_connect
 from appswitch.model import domains
 from appswitch.model.address import pack
@@ -26,11 +26,11 @@ class UpstreamProxy(NamedTuple):
     server: ProxyServer
     password: str
 
-    def tunnel_request(self, to: Destination) -> bytes:
+    def tunnel_request(self, to: SocksTarget) -> bytes:
         """Return the request for a tunnel. Raises ValueError if the host is neither a name nor an address."""
         return http_connect.request(to.host.removesuffix("."), to.port, self.server.user, self.password)
 
-    def plain_request(self, to: Destination, data: bytes) -> bytes:
+    def plain_request(self, to: SocksTarget, data: bytes) -> bytes:
         """Return the start of a connection for which `is_plain_request` holds, in the form that a proxy takes.
 
         The connection ends after this request, so that the browser sends no second one in the other form.
@@ -54,7 +54,7 @@ class UpstreamProxies:
         self.for_tunnels = self._read(environment, "https_proxy")
         self._exceptions = no_proxy.normalize(proxy_variables.no_proxy(environment))
 
-    def may_apply(self, to: Destination) -> bool:
+    def may_apply(self, to: SocksTarget) -> bool:
         """Return whether a destination may be reached through a proxy. Localhost and short names never are."""
         host = to.host.removesuffix(".")
         if not (self.for_plain or self.for_tunnels) or opening_http.is_local(host):

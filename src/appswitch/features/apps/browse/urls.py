@@ -9,15 +9,15 @@ from urllib.parse import urljoin, urlsplit
 
 from appswitch.features.apps import servers
 
-#: The usual ports of front ends, such as Vite's, Angular's, Astro's and Next's, which come before those of their APIs.
-_FRONT_END_PORTS = (5173, 4200, 4321, 3000)
+#: The usual ports of front ends, which come before those of their APIs: Vite's, Angular's, Astro's, Parcel's, Next's.
+_FRONT_END_PORTS = (5173, 4200, 4321, 1234, 3000)
 _FRONT_END_PARTS = ("web", "frontend")
 _SCHEME = re.compile(r"([a-z][a-z0-9+.-]*):(?!\d)", re.IGNORECASE)
 _PORT = re.compile(r":?\d+(?:[/?#]|$)")
 
 
-def default(name: str, rows: Iterable[Mapping[str, Any]]) -> str | None:
-    """Return the URL of the likeliest page of the copy `name`, given its rows of `app ps`, or None if it has none."""
+def pages(name: str, rows: Iterable[Mapping[str, Any]]) -> list[str]:
+    """Return the URLs of the copy `name`, given its rows of `app ps`, starting with its likeliest page."""
     candidates = []
     for row in rows:
         if row["name"].partition("/")[0] != name:  # the part has a localhost of its own
@@ -29,7 +29,7 @@ def default(name: str, rows: Iterable[Mapping[str, Any]]) -> str | None:
             usual = (*_FRONT_END_PORTS, port).index(port)
             rank = (not opened, not is_front_end, port not in opened, usual)
             candidates.append((rank, f"http://localhost:{port}".removesuffix(":80")))
-    return min(candidates, key=lambda candidate: candidate[0])[1] if candidates else None
+    return list(dict.fromkeys(url for _, url in sorted(candidates, key=lambda candidate: candidate[0])))
 
 
 def complete(text: str, base: str | None) -> str | None:

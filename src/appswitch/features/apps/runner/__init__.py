@@ -13,4 +13,5 @@ output into lines for the log, and `warnings.py` finds what the user should be t
 command at a time do that.
 
 Besides the parts, it runs the programs of `markers.py` for other hosts, and those of `dialers.py` for browser windows.
+`window_requests.py` opens such a window for a program of the copy.
 """

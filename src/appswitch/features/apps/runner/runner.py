@@ -58,12 +58,14 @@ class Runner:
         self._log = log
         #: The variables of the command that has last sent a plan.
         self.last_shell: Mapping[str, str] = {}
+        #: The variable that names the parts' browser, if that is the copy's window.
+        self.browser_variable: Mapping[str, str] = {}
         self.distributed = False
         self._instances: dict[str, list[PartInstance]] = {}
         self.stopper = Stopper(run_dir, plan.digest, self._report)
         self.deploy = Deploy(plan, self._instances, self.stopper, self._report)
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
-        self._dialers = Dialers(loop, run_dir, self.stopper, self._report_for_browser, self._mark_dirty)
+        self._dialers = Dialers(loop, run_dir, self.stopper, self.report_for_browser, self._mark_dirty)
         self._observation = Observation()
         #: The keys of the steps that were seen to finish. They stay finished after `down`, on any host.
         self._finished_steps: set[str] = set()
@@ -479,7 +481,8 @@ class Runner:
     def _launch_of(self, instance: PartInstance, shell: Mapping[str, str]) -> Invocation:
         part = instance.part
         host = self._observation.host_name
-        variables = {"PAGER": "cat", "GIT_PAGER": "cat", **self.plan.variables(part, instance.number, host)}
+        defaults = {"PAGER": "cat", "GIT_PAGER": "cat", **self.browser_variable}
+        variables = defaults | self.plan.variables(part, instance.number, host)
         plan = self.plan._replace(sandbox=instance.sandbox)
         return plan.launch(
             [*part.instance_arguments(instance.number, host), MANAGED_OPTION], part.folder, shell, variables
@@ -582,7 +585,7 @@ class Runner:
     def _report(self, key: str, name: str, text: str) -> None:
         self._log(key, [LogLine(time.time(), name, text, is_note=True)])
 
-    def _report_for_browser(self, text: str) -> None:
+    def report_for_browser(self, text: str) -> None:
         """Log a message about the copy's window. It has no log of its own, so the first part's gets it."""
         for key in list(self._instances)[:1]:
             self._report(key, "browser", text)

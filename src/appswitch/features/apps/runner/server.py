@@ -13,6 +13,7 @@ The application stops when no command *holds* it any more. Requests are messages
     allow    {targets, entries, remove}; in a sandbox, changes the allow lists with which these parts restart
     reconnect   restarts the running parts, because a new switch has replaced theirs
     dialer   {digest, env} with a descriptor; starts a dialer for that socket of a browser's proxy (`dialers.py`)
+    browse   {url}; opens the copy's window, and answers with a `result` event that has the exit code and the output
     variables   answers with a `result` event that has the `env` of the last `up`, for a command under `app run`
     watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
@@ -28,6 +29,7 @@ import signal
 import socket
 import time
 from contextlib import suppress
+from functools import partial
 
 from appswitch.channel import runner_socket
 from appswitch.control import wire
@@ -37,6 +39,7 @@ from appswitch.features.apps import access, leftovers, logs
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.reconcile import Origin
+from appswitch.features.apps.runner import window_requests
 from appswitch.features.apps.runner.clients import CommandConnection
 from appswitch.features.apps.runner.run_commands import RunCommands
 from appswitch.features.apps.runner.runner import Runner
@@ -232,6 +235,9 @@ class _Server:
             case {"op": "dialer", "digest": runner.plan.digest, "env": env} if not self._is_ending:
                 for fd in client.received_fds[:1]:
                     runner.start_dialer(fd, env)
+            case {"op": "browse", "url": url}:
+                on_result = partial(self._on_window, client)
+                window_requests.open_window(self._loop, self._state, runner.plan, runner.last_shell, url, on_result)
             case {"op": "variables"}:
                 client.send_result(runner.last_shell)
             case {"op": "hold"}:
@@ -251,6 +257,7 @@ class _Server:
         if self._is_ending or (plan.digest, plan.sandbox_digest) != (runner.plan.digest, runner.plan.sandbox_digest):
             return
         self._origin = read_origin(self._state.path) or self._origin
+        runner.browser_variable = window_requests.browser_variable(self._state, plan, request.shell or {})
         try:
             self._turns.apply(client, request, is_attached=not message.get("linger"))
         except RunnerBusy as busy:
@@ -260,6 +267,13 @@ class _Server:
         client.lingers = bool(message.get("linger"))
         client.detaches = bool(message.get("detach"))
         runner.distributed = bool(message.get("distributed"))
+
+    def _on_window(self, client: CommandConnection, exit_code: int, lines: list[str]) -> None:
+        if exit_code:  # a server that has asked for the window discards the command's output
+            for line in lines:
+                self._runner.report_for_browser(line.removeprefix("appswitch: "))
+        if client in self._clients:
+            client.send_result([exit_code, lines])
 
     def _on_close(self, client: CommandConnection) -> None:
         self._clients.remove(client)
