@@ -54,6 +54,14 @@ def test_a_command_runs_in_all_worktrees_and_only_for_its_user(worktrees, own_ho
     assert fix.ask("8000") == ["shop-fix.shop/main#1"]
 
 
+def test_up_waits_for_a_server_that_starts_after_another(own_host, folder_on):
+    folder = folder_on(own_host, "shop")
+    api, front_end = (" ".join(folder.serving(port)) for port in (3000, 5173))
+    build = "timeout 1 sh -c 'while :; do :; done'"
+    started = folder.app("up", "-d", "--", f"{api} & {build}; exec {front_end}")
+    assert sorted(started.stdout.split()) == ["http://shop.localhost:3000", "http://shop.localhost:5173"]
+
+
 def test_a_command_wins_over_a_procfile_until_it_is_forgotten(worktrees):
     main, fix = worktrees("blog")
     for folder in (main, fix):

@@ -21,6 +21,7 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import OpenPort
 from appswitch.features.apps import readiness, servers, status
 from appswitch.features.apps.command import run_arguments
+from appswitch.features.apps.file import start_command
 from appswitch.features.apps.file.document import AUTO, ONCE, format_names
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import MANAGED_OPTION, Invocation, Part, Plan, needed
@@ -286,6 +287,8 @@ class Runner:
         age = time.monotonic() - child.started_at
         if instance.is_on_trial and (lack := readiness.unmet_by_comparison(part, program, self._observation, age)):
             pending = lack
+        elif start_command.is_command(self.plan.file):  # its first server may not be its last
+            pending = None if self._has_settled(instance, child) else readiness.ready_condition(part)
         elif pending and part.ready == AUTO and not part.health and self._has_settled(instance, child):
             pending = None
         if pending is None:
