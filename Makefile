@@ -7,7 +7,7 @@ SHELL := /bin/bash
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
-  test-example test-agents docs clean
+  test-example test-agents test-starter docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -61,6 +61,7 @@ Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
+           make test-starter        Run a starter project from npm in two worktrees, each with its browser window (root)
            make soak | reloads | fuzz | fuzz-traps   Kill processes and reload servers under load; fuzz the input
            make kernels | pythons | oldest | test-settings   Try other kernels, interpreters, libraries and settings
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
@@ -283,6 +284,11 @@ test-example: core
 test-agents: core
 	@tools/debian-packages.sh git iproute2 tmux chromium $$(command -v npm >/dev/null || echo npm) >/dev/null
 	@$(VENV_PYTHON) -m pytest tests/external/agents/check_*.py -o faulthandler_timeout=0 $(PYTEST_ARGS)
+
+# A starter project from npm in two worktrees, each with its own window of Chromium (as root).
+test-starter: core
+	@tools/debian-packages.sh git iproute2 chromium chromium-driver >/dev/null
+	@$(VENV_PYTHON) -m pytest tests/external/starter/check_starter.py -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # Build a deb, an rpm, a wheel and an sdist into dist/.
 packages: bpf

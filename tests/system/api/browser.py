@@ -33,6 +33,9 @@ class Browser:
         options.binary_location = need("chromium")
         for flag in (*_FLAGS, f"--user-data-dir={home}/profile", *(["--no-sandbox"] if os.geteuid() == 0 else [])):
             options.add_argument(flag)
+        self._connect(options, home, person)
+
+    def _connect(self, options: webdriver.ChromeOptions, home: Path, person: Person) -> None:
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
         env = {"PATH": os.defpath, "HOME": str(home)}
         service = webdriver.ChromeService(need("chromedriver"), env=env, popen_kw=person.popen_arguments())
@@ -74,3 +77,21 @@ class Browser:
         """Save what it shows, if PICTURES names a folder (`make pictures`)."""
         if folder := os.environ.get("PICTURES"):
             assert self.driver.save_screenshot(f"{folder}/{name}.png")
+
+
+class AttachedBrowser(Browser):
+    """A Chromium that another program has started with this profile and `--remote-debugging-port=0`."""
+
+    def __init__(self, profile: Path, person: Person = MYSELF) -> None:
+        file = profile / "DevToolsActivePort"
+        port, *_ = wait_until(lambda: file.exists() and file.read_text().split(), lambda: f"a port in {file}")
+        options = webdriver.ChromeOptions()
+        options.debugger_address = f"127.0.0.1:{port}"
+        self._connect(options, profile, person)
+
+    def close(self) -> None:
+        """End the browser too, which the driver would leave running."""
+        try:
+            self.driver.execute_cdp_cmd("Browser.close", {})
+        finally:
+            super().close()
