@@ -6,9 +6,12 @@ import errno
 import os
 import signal
 import socket
+import sys
 from contextlib import suppress
 from itertools import takewhile
 from typing import NamedTuple
+
+from appswitch.linux.sockets.sockopt import TCP_LISTEN
 
 #: The numbers of fields in proc_pid_stat(5).
 STAT_PARENT = 4
@@ -122,6 +125,23 @@ def run_times(tid: int) -> RunTimes | None:
     """Return a thread's scheduler statistics, or None if it has exited or the kernel keeps none."""
     fields = read_text(f"/proc/{tid}/schedstat").split()
     return RunTimes(*map(int, fields[:3])) if fields else None
+
+
+def is_in_group(pid: int, word: str) -> bool:
+    """Return whether the path of any of a process's control groups contains a word, such as a container's ID."""
+    return word in read_text(f"/proc/{pid}/cgroup")
+
+
+def tcp_listeners(pid: int) -> list[tuple[bytes, int]]:
+    """Return the address, of 4 or 16 bytes, and the port of each TCP listener in a process's network namespace."""
+    listeners = []
+    for line in (line for name in ("tcp", "tcp6") for line in read_text(f"/proc/{pid}/net/{name}").splitlines()[1:]):
+        _, local, _, state, *_ = line.split()
+        address, _, port = local.partition(":")
+        if int(state, 16) == TCP_LISTEN:  # the address is printed as words in the machine's byte order
+            words = (int(address[start : start + 8], 16) for start in range(0, len(address), 8))
+            listeners.append((b"".join(word.to_bytes(4, sys.byteorder) for word in words), int(port, 16)))
+    return listeners
 
 
 def command(pid: int) -> list[str]:

@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 STATE_LINKS = "state-homes"
 #: The folder of a state home that has the browser profiles of `appswitch app browse`.
 BROWSERS = "browsers"
+#: The folder of a state home that has the sockets and the records of `appswitch app up --docker`.
+DOCKER = "docker"
 #: The kinds of browsers.
 CHROMIUM, FIREFOX = "chromium", "firefox"
 

@@ -1,0 +1,14 @@
+"""`appswitch app up --docker`: a proxy of Docker's API that gives a copy its own containers (docs/guides/docker.md).
+
+A *copy* is one running application. A *separate* copy, that of a git worktree or of `--as`, has a prefix before the
+names of its containers, volumes and networks. The *main* copy has none. The engine holds all state, in labels.
+
+Start reading at `endpoints.py`, which says what happens to each request, and at `proxy.py`, which does that. The
+decisions are in `names.py`, `creation.py`, `filters.py`, `replies.py` and `ports.py`. `exchange.py` speaks HTTP to a
+client, and `engine.py` to the engine.
+
+The proxy is a program of the copy (`program.py`), so it listens on the copy's localhost. It follows the containers
+(`tracker.py`), and forwards their ports (`forwarding.py`). The copy's runner starts it, and does for it what needs the
+machine's network (`link.py`). Commands use `contexts.py` to find the engine, `identity.py` to choose the prefix, and
+`housekeeping.py` to stop and remove containers.
+"""

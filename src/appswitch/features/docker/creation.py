@@ -1,0 +1,257 @@
+"""Rewrites the requests that create a container, volume or network, or that connect two. It does no I/O itself."""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import os
+from collections.abc import Collection
+from typing import Any, Protocol
+
+from appswitch.features.docker import ports
+from appswitch.features.docker.names import (
+    BUILT_IN_NETWORKS,
+    CONTAINERS,
+    GATEWAY_LABEL,
+    NETWORKS,
+    PORTS_LABEL,
+    PROJECT_LABEL,
+    VOLUMES,
+    Names,
+    labels_of,
+    name_of,
+)
+from appswitch.features.docker.settings import SOCKET_SUFFIX, DockerError, DockerSettings, Document
+
+_HOST_GATEWAY = "host-gateway"
+_OF_CONTAINER = "container:"
+SHARED_IMAGES = "all copies share the tags of images, so a copy may run what another has built"
+
+
+class EngineLookups(Protocol):
+    """What the rewriting must know of the engine and the machine. The methods raise DockerError."""
+
+    def find(self, kind: str, reference: str) -> Document | None:
+        """Inspect the object that a client means by a name or an ID, if the copy may use it."""
+
+    def image(self, reference: str) -> Document | None: ...
+
+    def real_path(self, path: str) -> str: ...
+
+
+def field(document: Document, key: str) -> Any:
+    """Return a field or None, and correct the case of its key, which the engine ignores."""
+    for other in [each for each in document if each != key and each.lower() == key.lower()]:
+        document[key] = document.pop(other)
+    return document.get(key)
+
+
+def _table(document: Document, key: str) -> Document:
+    """Return a field that is an object, and add it if it is missing."""
+    table: Document = field(document, key) or {}
+    document[key] = table
+    return table
+
+
+class Creation:
+    """Rewrites the body of one request in place. The methods raise DockerError for what cannot be separated.
+
+    `warnings` collects what stays shared, and `new_volumes` the volumes to create first, so that they get our label.
+    """
+
+    def __init__(self, settings: DockerSettings, lookups: EngineLookups) -> None:
+        self._settings = settings
+        self._names = Names(settings.owner)
+        self._lookups = lookups
+        self.warnings: list[str] = []
+        self.new_volumes: list[Document] = []
+
+    def volume(self, body: Document) -> None:
+        self._name_and_label(body)
+        self._check_device(field(body, "DriverOpts"))
+
+    def network(self, body: Document) -> None:
+        for config in field(field(body, "IPAM") or {}, "Config") or ():
+            if self._names.is_separate and (subnet := field(config, "Subnet")):
+                raise DockerError(f"only one copy could have the fixed subnet {subnet}: let Docker choose the subnet")
+        self._name_and_label(body)
+
+    def connection(self, body: Document, network: Document, *, connects: bool) -> None:
+        """Rewrite a request that connects a container to an inspected network, or disconnects it."""
+        container = self._container(field(body, "Container") or "")
+        body["Container"] = container["Id"]
+        if connects and network["Name"] not in BUILT_IN_NETWORKS:
+            self._endpoint(_table(body, "EndpointConfig"), self._names.shown(name_of(container)))
+
+    def container(self, body: Document, name: str, opened: Collection[int]) -> None:
+        """Rewrite a container that the client calls `name`. `opened` has the machine's ports of the copy's URLs."""
+        host = _table(body, "HostConfig")
+        image = self._lookups.image(field(body, "Image") or "") or {}
+        if self._names.is_separate and PROJECT_LABEL in labels_of(image):
+            self.warnings.append(f"Compose has built {body['Image']}, and {SHARED_IMAGES}: start it with --build")
+        self._networks(body, host, name.removeprefix("/"))
+        self._mounts(body, host, image)
+        # Both labels are always set, because a container would otherwise inherit them from its image.
+        own = {PORTS_LABEL: self._ports(host, opened), GATEWAY_LABEL: self._host_gateway(host)}
+        body["Labels"] = self._names.real_labels(field(body, "Labels")) | own
+
+    def _name_and_label(self, body: Document) -> None:
+        body["Name"] = self._names.real(field(body, "Name") or "")
+        body["Labels"] = self._names.real_labels(field(body, "Labels"))
+
+    def _container(self, reference: str) -> Document:
+        if (found := self._lookups.find(CONTAINERS, reference)) is None:
+            raise DockerError(f"No such container: {reference}", 404)
+        return found
+
+    # networks ---------------------------------------------------------------------------------------
+
+    def _networks(self, body: Document, host: Document, name: str) -> None:
+        mode = field(host, "NetworkMode") or "default"
+        endpoints = _table(_table(body, "NetworkingConfig"), "EndpointsConfig")
+        if "host" in (mode, *endpoints):
+            problem = "a container on the host's network has the machine's localhost, not this copy's"
+            if self._names.is_separate:
+                raise DockerError(f"{problem}: publish its ports instead")
+            self.warnings.append(problem)
+        for key in ("NetworkMode", "PidMode", "IpcMode"):
+            if (value := field(host, key) or "").startswith(_OF_CONTAINER):
+                host[key] = _OF_CONTAINER + self._container(value.removeprefix(_OF_CONTAINER))["Id"]
+        if not self._names.is_separate:
+            return
+        self._links(host)
+        real = {self._network_name(key): endpoint or {} for key, endpoint in endpoints.items()}
+        if mode not in BUILT_IN_NETWORKS and not mode.startswith(_OF_CONTAINER):
+            host["NetworkMode"] = self._network_name(mode)
+            real = real or {host["NetworkMode"]: {}}
+        for network in real.keys() - BUILT_IN_NETWORKS:
+            self._endpoint(real[network], name)
+        body["NetworkingConfig"]["EndpointsConfig"] = real
+
+    def _network_name(self, reference: str) -> str:
+        if reference in BUILT_IN_NETWORKS:
+            return reference
+        found = self._lookups.find(NETWORKS, reference)
+        return name_of(found) if found else self._names.real(reference)
+
+    def _endpoint(self, endpoint: Document, name: str) -> None:
+        """Let the network's other containers resolve the name that the client knows."""
+        if self._names.is_separate:
+            self._links(endpoint)
+            endpoint["Aliases"] = list(dict.fromkeys(filter(None, [*(field(endpoint, "Aliases") or ()), name])))
+
+    def _links(self, config: Document) -> None:
+        def real(link: str) -> str:
+            target, _, alias = link.partition(":")
+            found = self._lookups.find(CONTAINERS, target)
+            return f"{name_of(found) if found else self._names.real(target)}:{alias or target}"
+
+        if links := field(config, "Links"):
+            config["Links"] = list(map(real, links))
+
+    def _ports(self, host: Document, opened: Collection[int]) -> str:
+        """Move the bindings, and return the value of PORTS_LABEL."""
+        bindings = field(host, "PortBindings") or {}
+        for binding in (each for group in bindings.values() for each in group or ()):
+            field(binding, "HostIp")
+            field(binding, "HostPort")
+        host["PortBindings"], moved = ports.split_moved(bindings, is_separate=self._names.is_separate, opened=opened)
+        for inner in (each for each in bindings if bindings[each] and not ports.is_tcp(each)):
+            self.warnings.append(f"the port {inner} is only on the machine, because a copy has only TCP ports")
+        return json.dumps(moved) if moved else ""
+
+    def _host_gateway(self, host: Document) -> str:
+        """Replace `host-gateway` by the gateway of the container's network, and return the value of GATEWAY_LABEL."""
+        entries = field(host, "ExtraHosts") or []
+        calling = [entry for entry in entries if entry.endswith((f":{_HOST_GATEWAY}", f"={_HOST_GATEWAY}"))]
+        mode = host.get("NetworkMode") or "default"
+        if not calling or mode in ("host", "none"):
+            return ""
+        network = None if mode in BUILT_IN_NETWORKS else self._lookups.find(NETWORKS, mode)
+        if network is None or network["Name"] in BUILT_IN_NETWORKS or not (gateway := _gateway_of(network)):
+            raise DockerError(
+                f"{_HOST_GATEWAY} leads to this copy only on a bridge network of its own, because all copies share "
+                "Docker's default one: run `docker network create NAME`, and add --network NAME"
+            )
+        host["ExtraHosts"] = [
+            each.removesuffix(_HOST_GATEWAY) + gateway if each in calling else each for each in entries
+        ]
+        return f"{network['Id']} {gateway}"
+
+    # mounts -----------------------------------------------------------------------------------------
+
+    def _mounts(self, body: Document, host: Document, image: Document) -> None:
+        """Give each volume the copy's name and label. An anonymous one can get a label only as a mount."""
+        driver = field(host, "VolumeDriver") or ""
+        binds = field(host, "Binds") or []
+        mounts = field(host, "Mounts") or []
+        anonymous = [*((image.get("Config") or {}).get("Volumes") or ()), *(field(body, "Volumes") or ())]
+        anonymous += [bind for bind in binds if ":" not in bind]
+        host["Binds"] = [self._bind(bind, driver) for bind in binds if ":" in bind]
+        taken = [bind.split(":")[1] for bind in host["Binds"]]
+        taken += [*(field(mount, "Target") or "" for mount in mounts), *(field(host, "Tmpfs") or ())]
+        for index, entry in enumerate(field(host, "VolumesFrom") or ()):
+            reference, colon, mode = entry.partition(":")
+            source = self._container(reference)
+            host["VolumesFrom"][index] = source["Id"] + colon + mode
+            taken += [mount["Destination"] for mount in source["Mounts"]]
+        for target in sorted(set(map(os.path.normpath, anonymous)) - set(map(os.path.normpath, taken))):
+            options = {"DriverConfig": {"Name": driver}} if driver else {}
+            mounts.append({"Type": "volume", "Target": os.path.join("/", target), "VolumeOptions": options})
+        for mount in mounts:
+            self._mount(mount)
+        host["Mounts"] = mounts
+
+    def _bind(self, bind: str, driver: str) -> str:
+        source, _, rest = bind.partition(":")
+        if source.startswith("/"):
+            is_writable = "ro" not in rest.partition(":")[2].split(",")
+            return f"{self._bound_path(source, is_writable=is_writable)}:{rest}"
+        if found := self._lookups.find(VOLUMES, source):
+            return f"{found['Name']}:{rest}"
+        name = self._names.real(source)
+        self.new_volumes.append({"Name": name, "Driver": driver, "Labels": self._names.real_labels(None)})
+        return f"{name}:{rest}"
+
+    def _mount(self, mount: Document) -> None:
+        kind, source = field(mount, "Type"), field(mount, "Source") or ""
+        if kind == "bind":
+            mount["Source"] = self._bound_path(source, is_writable=not field(mount, "ReadOnly"))
+        elif kind == "volume":
+            found = self._lookups.find(VOLUMES, source) if source else None
+            mount["Source"] = found["Name"] if found else self._names.real(source)
+            options = _table(mount, "VolumeOptions")
+            options["Labels"] = self._names.real_labels(field(options, "Labels"))
+            self._check_device(field(field(options, "DriverConfig") or {}, "Options"))
+
+    def _check_device(self, options: Document | None) -> None:
+        """Warn of a volume whose driver mounts something that exists apart from it."""
+        device = (options or {}).get("device", "")
+        if device.startswith("/"):
+            self._bound_path(device, is_writable=True)
+        elif device and device != "tmpfs" and self._names.is_separate:
+            self.warnings.append(f"all copies share the data in {device}, which a volume mounts")
+
+    def _bound_path(self, path: str, *, is_writable: bool) -> str:
+        """Return the path to mount, and warn if it is shared. The engine's socket replaces a copy's."""
+        if self._lookups.real_path(path).endswith(SOCKET_SUFFIX):
+            path = self._settings.engine
+        real_path = self._lookups.real_path(path)
+        if _contains(real_path, self._lookups.real_path(self._settings.engine)):
+            self.warnings.append(f"through {path}, a container sees and controls the containers of all copies")
+        elif is_writable and self._names.is_separate and not _contains(self._settings.root, real_path):
+            self.warnings.append(f"{path} is mounted writable and lies outside this worktree, so all copies share it")
+        return path
+
+
+def _contains(folder: str, path: str) -> bool:
+    return f"{path}/".startswith(f"{folder.rstrip('/')}/")
+
+
+def _gateway_of(network: Document) -> str:
+    """Return the machine's IPv4 address on a bridge network, or "" if it has none."""
+    for config in (network["IPAM"].get("Config") or ()) if network["Driver"] == "bridge" else ():
+        if "." in config.get("Subnet", ""):
+            first = ipaddress.ip_network(config.get("IPRange") or config["Subnet"], strict=False)[1]
+            return str(config.get("Gateway") or first).partition("/")[0]
+    return ""

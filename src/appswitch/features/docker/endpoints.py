@@ -1,0 +1,139 @@
+"""The table that says what the proxy does with each endpoint of Docker's API. This module does no I/O."""
+
+from __future__ import annotations
+
+import re
+from enum import Enum, auto
+from typing import NamedTuple
+from urllib.parse import parse_qsl, quote, unquote, urlencode
+
+from appswitch.features.docker.names import KINDS
+from appswitch.features.docker.settings import DockerError
+
+
+class ProxyAction(Enum):
+    """What happens to a request. For each one with `{id}`, the object must be one that the copy may use."""
+
+    PASS = auto()  # the request and the reply stream through
+    LIST = auto()  # the reply has only the copy's objects
+    INSPECT = auto()  # the reply has the client's names and ports
+    CREATE = auto()  # the object gets the copy's prefix and label
+    PRUNE = auto()  # only the copy's objects are removed
+    START = auto()  # the container's ports are on the copy's localhost before the reply
+    USE = auto()  # like PASS, and the copy gets the ports of a container that runs already
+    RENAME = auto()  # the new name gets the prefix
+    CONNECT = auto()  # the container in the body must be the copy's too
+    COMMIT = auto()  # the container in the query must be the copy's, and the image does not inherit our labels
+    BUILD = auto()  # like PASS, with a warning that images are shared
+    EVENTS = auto()  # the stream has only the copy's events
+    USAGE = auto()  # like LIST, for several kinds of objects
+
+
+ENDPOINTS = {
+    "GET /containers/json": ProxyAction.LIST,
+    "POST /containers/create": ProxyAction.CREATE,
+    "POST /containers/prune": ProxyAction.PRUNE,
+    "GET /containers/{id}/json": ProxyAction.INSPECT,
+    "POST /containers/{id}/start": ProxyAction.START,
+    "POST /containers/{id}/restart": ProxyAction.START,
+    "POST /containers/{id}/attach": ProxyAction.USE,
+    "GET /containers/{id}/attach/ws": ProxyAction.USE,
+    "POST /containers/{id}/exec": ProxyAction.USE,
+    "POST /containers/{id}/rename": ProxyAction.RENAME,
+    "DELETE /containers/{id}": ProxyAction.PASS,
+    "GET /containers/{id}/archive": ProxyAction.PASS,
+    "HEAD /containers/{id}/archive": ProxyAction.PASS,
+    "PUT /containers/{id}/archive": ProxyAction.PASS,
+    "GET /containers/{id}/changes": ProxyAction.PASS,
+    "GET /containers/{id}/export": ProxyAction.PASS,
+    "GET /containers/{id}/logs": ProxyAction.PASS,
+    "GET /containers/{id}/stats": ProxyAction.PASS,
+    "GET /containers/{id}/top": ProxyAction.PASS,
+    "POST /containers/{id}/kill": ProxyAction.PASS,
+    "POST /containers/{id}/pause": ProxyAction.PASS,
+    "POST /containers/{id}/resize": ProxyAction.PASS,
+    "POST /containers/{id}/stop": ProxyAction.PASS,
+    "POST /containers/{id}/unpause": ProxyAction.PASS,
+    "POST /containers/{id}/update": ProxyAction.PASS,
+    "POST /containers/{id}/wait": ProxyAction.PASS,
+    "GET /volumes": ProxyAction.LIST,
+    "POST /volumes/create": ProxyAction.CREATE,
+    "POST /volumes/prune": ProxyAction.PRUNE,
+    "GET /volumes/{id}": ProxyAction.INSPECT,
+    "PUT /volumes/{id}": ProxyAction.PASS,
+    "DELETE /volumes/{id}": ProxyAction.PASS,
+    "GET /networks": ProxyAction.LIST,
+    "POST /networks/create": ProxyAction.CREATE,
+    "POST /networks/prune": ProxyAction.PRUNE,
+    "GET /networks/{id}": ProxyAction.INSPECT,
+    "POST /networks/{id}/connect": ProxyAction.CONNECT,
+    "POST /networks/{id}/disconnect": ProxyAction.CONNECT,
+    "DELETE /networks/{id}": ProxyAction.PASS,
+    "POST /commit": ProxyAction.COMMIT,
+    "POST /build": ProxyAction.BUILD,
+    "POST /session": ProxyAction.BUILD,
+    "GET /events": ProxyAction.EVENTS,
+    "GET /system/df": ProxyAction.USAGE,
+}
+_VERSION = re.compile(r"v[0-9][0-9A-Za-z.-]*")
+
+
+class ApiCall(NamedTuple):
+    """A request's method and target. `pieces` are the decoded parts of its path, without the API's `version`."""
+
+    method: str
+    version: str
+    pieces: tuple[str, ...]
+    query: tuple[tuple[str, str], ...] = ()
+
+    @classmethod
+    def parse(cls, method: str, target: str) -> ApiCall:
+        path, _, query = re.sub(r"^https?://[^/]*", "", target).partition("?")
+        pieces = [piece for piece in unquote(path).split("/") if piece]
+        version = pieces.pop(0) if pieces and _VERSION.fullmatch(pieces[0]) else ""
+        return cls(method, version, tuple(pieces), tuple(parse_qsl(query, keep_blank_values=True)))
+
+    @property
+    def kind(self) -> str:
+        return self.pieces[0] if self.pieces else ""
+
+    @property
+    def target(self) -> str:
+        path = "/".join(quote(piece, safe=":@") for piece in (self.version, *self.pieces) if piece)
+        return f"/{path}?{urlencode(self.query)}" if self.query else f"/{path}"
+
+    def get(self, key: str) -> str:
+        """Return the first value of a parameter, as the engine does, or ""."""
+        return next((value for name, value in self.query if name == key), "")
+
+    def with_parameter(self, key: str, value: str) -> ApiCall:
+        """Return the call with another value of a parameter, or without the parameter for ""."""
+        others = [pair for pair in self.query if pair[0] != key]
+        return self._replace(query=(*others, (key, value)) if value else tuple(others))
+
+    def with_object(self, reference: str) -> ApiCall:
+        return self._replace(pieces=(self.kind, reference, *self.pieces[2:]))
+
+
+class Endpoint(NamedTuple):
+    """A row of the table. `reference` is the name or ID that the call has in the place of `{id}`, if any."""
+
+    action: ProxyAction
+    reference: str = ""
+
+
+def find(call: ApiCall) -> Endpoint:
+    """Return what to do with a call. Raises DockerError if it could reach the objects of another copy."""
+    path = "/".join(call.pieces)
+    if call.kind == "libpod":
+        raise DockerError("Podman's own API cannot be separated by copy: use the `docker` command", 501)
+    if (action := ENDPOINTS.get(f"{call.method} /{path}")) and "{id}" not in path:
+        return Endpoint(action)
+    if call.kind not in KINDS and not {".", ".."} & set(call.pieces):
+        return Endpoint(ProxyAction.PASS)
+    if call.pieces[1:] and (action := ENDPOINTS.get(f"{call.method} /{'/'.join(call.with_object('{id}').pieces)}")):
+        return Endpoint(action, call.pieces[1])
+    raise DockerError(
+        f"{call.method} /{path[:200]} is unknown, so it cannot be kept to this copy: run this command outside the copy",
+        501,
+    )

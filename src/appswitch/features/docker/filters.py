@@ -1,0 +1,69 @@
+"""Translates the parameter `filters` of listings, events and prunes. This module does no I/O."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Sequence
+
+from appswitch.features.docker.names import OWNER_LABEL, PROJECT_LABEL, Names
+from appswitch.features.docker.settings import DockerError
+
+Filters = dict[str, list[str]]
+_LABEL, _NOT_LABEL = "label", "label!"
+_PROJECT = f"{PROJECT_LABEL}="
+
+
+def parse(text: str) -> Filters:
+    """Parse both forms, in which the values are a list or the keys of an object. Raises DockerError."""
+    try:
+        parsed = json.loads(text or "{}") or {}
+        if all(isinstance(values, list | dict) for values in parsed.values()):
+            return {key: list(map(str, values)) for key, values in parsed.items() if values}
+    except (ValueError, AttributeError):
+        pass
+    raise DockerError(f"the filters {text[:200]!r} are not a JSON object of lists")
+
+
+def encode(filters: Filters) -> str:
+    return json.dumps({key: dict.fromkeys(values, True) for key, values in filters.items()}) if filters else ""
+
+
+def has_project(filters: Filters) -> bool:
+    """Return whether the filters select one Compose project."""
+    return any(label.startswith(_PROJECT) for label in filters.get(_LABEL, ()))
+
+
+def with_real_project(filters: Filters, names: Names) -> Filters:
+    def real(label: str) -> str:
+        return _PROJECT + names.real(label.removeprefix(_PROJECT)) if label.startswith(_PROJECT) else label
+
+    return filters | {key: list(map(real, filters[key])) for key in (_LABEL, _NOT_LABEL) if key in filters}
+
+
+def for_events(filters: Filters, names: Names) -> Filters:
+    """Return filters that also match the real names. An event must match only one of a key's values."""
+    named = [key for key in ("container", "volume", "network") if key in filters]
+    return with_real_project(filters, names) | {key: [*filters[key], *map(names.real, filters[key])] for key in named}
+
+
+def matches_name(patterns: Sequence[str], names: Sequence[str]) -> bool:
+    """Apply a filter `name` to an object's shown names. The engine would also search the prefix."""
+    for pattern in patterns:
+        try:
+            if any(pattern == name or re.search(pattern, name) for name in names):
+                return True
+        except re.error:  # the engine ignores such a pattern too
+            continue
+    return not patterns
+
+
+def for_prune(filters: Filters, names: Names) -> list[Filters]:
+    """Return the filters of the prunes that together remove what the copy lists. Raises DockerError."""
+    filters = with_real_project(filters, names)
+    own = filters | {_LABEL: [*filters.get(_LABEL, ()), f"{OWNER_LABEL}={names.owner}"]}
+    if names.is_separate:
+        return [own]
+    if _NOT_LABEL in filters:  # the engine spares only what has all labels of this filter
+        raise DockerError("with the filter label!, a prune cannot spare the other copies: use label instead")
+    return [own, filters | {_NOT_LABEL: [OWNER_LABEL]}]

@@ -1,0 +1,42 @@
+"""The connection between a copy's runner and its proxy, which is the proxy's standard input.
+
+Both send messages of `control.wire`. The runner's are:
+    client   {part}, with a connection to the copy's socket that it has admitted
+    listen   {address, port}, with a listener of the machine at the gateway of a container's network
+    close    {address, port}; no part has that port any more, or no container that gateway
+    done     {unusable}; answers `state`, with those gateways that are no addresses of this machine
+The proxy's are:
+    state    {containers, gateways}; the running containers, and the gateways at which they call the copy's parts
+    warning  {part, text}
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import sys
+from collections.abc import Collection, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from appswitch.features.docker.settings import DockerSettings
+
+
+class RunningContainer(NamedTuple):
+    """A running container of a copy. The field names are JSON keys."""
+
+    id: str
+    name: str
+    pid: int
+    part: str  # the key of the part that has started it or attached to it, or ""
+    ports: Sequence[Sequence[int]]  # each port of the copy's localhost, with the container's port behind it
+
+    @classmethod
+    def from_json(cls, fields: Mapping[str, Any]) -> RunningContainer:
+        return cls(*(fields[name] for name in cls._fields))
+
+
+def command(settings: DockerSettings, opened: Collection[int]) -> list[str]:
+    """Return the command line of the proxy. Its Python has the libraries of this one, whatever the environment says."""
+    path = [os.path.abspath(entry) for entry in sys.path if entry]
+    code = f"import sys; sys.path[:] = {path!a}; from appswitch.features.docker.program import main; main(sys.argv[1])"
+    return [sys.executable, "-IS", "-c", code, json.dumps({"settings": settings._asdict(), "opened": sorted(opened)})]

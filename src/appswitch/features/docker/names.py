@@ -1,0 +1,99 @@
+"""Decides whose a container, volume or network is, and translates its name. This module does no I/O."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from appswitch.features.docker.settings import Document
+
+CONTAINERS, VOLUMES, NETWORKS = KINDS = "containers", "volumes", "networks"
+PROJECT_LABEL = "com.docker.compose.project"
+FOLDER_LABEL = "com.docker.compose.project.working_dir"
+#: Our labels. They do not begin with `appswitch.`, because the container runtime takes those as options.
+OWNER_LABEL = "appswitch-app.copy"
+PORTS_LABEL = "appswitch-app.ports"  # the bindings that the client asked for, where the engine got others
+GATEWAY_LABEL = "appswitch-app.gateway"  # the network's ID and the address that stand in for `host-gateway`
+OWN_LABELS = (OWNER_LABEL, PORTS_LABEL, GATEWAY_LABEL)
+#: The networks that every engine has, and `default`, which stands for the first.
+BUILT_IN_NETWORKS = ("bridge", "host", "none", "default")
+
+_MAIN = "main."
+_SEPARATOR = "--"
+_ANY_PREFIX = re.compile(rf"[a-z0-9-]+-[0-9a-f]{{12}}{_SEPARATOR}")
+
+
+def main_owner(digest: str) -> str:
+    return _MAIN + digest
+
+
+def separate_owner(label: str, digest: str) -> str:
+    """Return the owner for a separate copy. `label` lets people recognize it, and `digest` has 12 hex digits."""
+    return f"{re.sub(r'[^a-z0-9]+', '-', label.lower())[:24].strip('-') or 'copy'}-{digest}"
+
+
+def labels_of(document: Document) -> Mapping[str, str]:
+    """Return the labels of an object, as a listing or an inspection describes it."""
+    return (document.get("Config") or document).get("Labels") or {}
+
+
+def owner_of(document: Document) -> str:
+    """Return the copy that has created an object, or "" if it is the machine's."""
+    return labels_of(document).get(OWNER_LABEL, "")
+
+
+def name_of(document: Document) -> str:
+    """Return the name of an object. A container's further names, such as `/web/db`, are those of links."""
+    names: list[str] = document.get("Names") or [document.get("Name", "")]
+    return min(names, key=lambda name: name.count("/")).removeprefix("/")
+
+
+class Names(NamedTuple):
+    """The names and objects of the copy `owner`. The engine has the *real* names, and clients see the *shown* ones."""
+
+    owner: str
+
+    @property
+    def is_separate(self) -> bool:
+        return not self.owner.startswith(_MAIN)
+
+    @property
+    def prefix(self) -> str:
+        return self.owner + _SEPARATOR if self.is_separate else ""
+
+    def real(self, name: str) -> str:
+        return self.prefix + name.removeprefix("/") if name else ""
+
+    def shown(self, name: str) -> str:
+        """Remove the prefix from a name, or from each name in a path such as `/web/db`."""
+        return "/".join(piece.removeprefix(self.prefix) for piece in name.split("/"))
+
+    def shown_text(self, message: str) -> str:
+        """Remove the prefix from the names in one of the engine's messages."""
+        return message.replace(self.prefix, "")
+
+    def real_labels(self, labels: Mapping[str, str] | None) -> dict[str, str]:
+        """Return the labels for a new object of this copy."""
+        real = {**(labels or {}), OWNER_LABEL: self.owner}
+        if PROJECT_LABEL in real:
+            real[PROJECT_LABEL] = self.real(real[PROJECT_LABEL])
+        return real
+
+    def shown_labels(self, labels: Mapping[str, str]) -> dict[str, str]:
+        shown = {key: value for key, value in labels.items() if key not in OWN_LABELS}
+        if PROJECT_LABEL in shown:
+            shown[PROJECT_LABEL] = self.shown(shown[PROJECT_LABEL])
+        return shown
+
+    def may_use(self, owner: str) -> bool:
+        """Return whether a client may name an object of this owner. Main copies share one set of names."""
+        return owner == self.owner or (not self.is_separate and (not owner or owner.startswith(_MAIN)))
+
+    def lists(self, owner: str, *, is_selected: bool = False) -> bool:
+        """Return whether a listing has an object. It has one of another main copy only if that `is_selected`."""
+        return self.may_use(owner) and (is_selected or owner in ("", self.owner))
+
+    def has_name(self, real_name: str) -> bool:
+        """Return whether a name is one of this copy's, for events that carry no labels."""
+        return real_name.startswith(self.prefix) if self.is_separate else not _ANY_PREFIX.match(real_name)

@@ -1,0 +1,248 @@
+"""Serves the clients of a copy's socket, each in a thread of its own, as the table in `endpoints.py` says."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Callable, Collection, Iterator
+from contextlib import contextmanager, suppress
+
+import h11
+
+from appswitch.features.docker import endpoints, filters, replies
+from appswitch.features.docker.creation import SHARED_IMAGES, Creation
+from appswitch.features.docker.endpoints import ApiCall, ProxyAction
+from appswitch.features.docker.engine import DockerEngine, EngineReply
+from appswitch.features.docker.exchange import Exchange
+from appswitch.features.docker.names import (
+    BUILT_IN_NETWORKS,
+    CONTAINERS,
+    NETWORKS,
+    OWN_LABELS,
+    PROJECT_LABEL,
+    VOLUMES,
+    Names,
+    labels_of,
+    name_of,
+    owner_of,
+)
+from appswitch.features.docker.settings import DockerError, DockerSettings, Document
+from appswitch.features.docker.tracker import Tracker
+
+#: The engine's words for a missing object, which some clients look for.
+_NOT_FOUND = {CONTAINERS: "No such container: {}", VOLUMES: "get {}: no such volume", NETWORKS: "network {} not found"}
+#: The kind of object that each filter of `docker ps` names.
+_FILTERED_KINDS = {"before": CONTAINERS, "since": CONTAINERS, "volume": VOLUMES, "network": NETWORKS}
+
+
+class Proxy:
+    """The proxy of one copy. `opened` has the machine's ports of its URLs. `warn` takes a part's key and a text."""
+
+    def __init__(
+        self, settings: DockerSettings, tracker: Tracker, opened: Collection[int], warn: Callable[[str, str], None]
+    ) -> None:
+        self.settings = settings
+        self.tracker = tracker
+        self.opened = opened
+        self.warn = warn
+
+    def serve(self, sock: socket.socket, part: str) -> None:
+        """Answer a client, which belongs to the part with this key or to none, and close its socket."""
+        with sock, suppress(OSError, h11.ProtocolError):
+            exchange = Exchange(sock)
+            if (head := exchange.read_head()) is None:
+                return
+            try:
+                _Request(self, exchange, part).handle(*head)
+            except DockerError as error:
+                exchange.fail(DockerError(Names(self.settings.owner).shown_text(str(error)), error.status))
+
+
+class _Request:
+    """Handles one request. The methods raise DockerError."""
+
+    def __init__(self, proxy: Proxy, exchange: Exchange, part: str) -> None:
+        self._proxy = proxy
+        self._exchange = exchange
+        self._part = part
+        self._engine = DockerEngine(proxy.settings.engine)
+        self._names = Names(proxy.settings.owner)
+        self._warnings: list[str] = []
+
+    def handle(self, method: str, target: str) -> None:
+        call = ApiCall.parse(method, target)
+        action, reference = endpoints.find(call)
+        found: Document = {}
+        if reference:
+            found = self._require(call.kind, reference)
+            call = call.with_object(found.get("Id") or found["Name"])
+            target = call.target
+        match action:
+            case ProxyAction.PASS:
+                self._relay(target)
+            case ProxyAction.LIST:
+                self._list(call)
+            case ProxyAction.INSPECT:
+                reply = self._engine.request(call)
+                self._exchange.reply(reply, replies.show(call.kind, reply.json(), self._names))
+            case ProxyAction.CREATE:
+                self._create(call)
+            case ProxyAction.PRUNE:
+                self._prune(call)
+            case ProxyAction.START:
+                self._start(call, found)
+            case ProxyAction.USE:
+                self._proxy.tracker.use([found], self._part)
+                self._relay(target)
+            case ProxyAction.RENAME:
+                self._relay(call.with_parameter("name", self._names.real(call.get("name"))).target)
+            case ProxyAction.CONNECT:
+                self._connect(call, found)
+            case ProxyAction.COMMIT:
+                self._commit(call)
+            case ProxyAction.BUILD:
+                self._build(call, target)
+            case ProxyAction.EVENTS:
+                self._events(call)
+            case ProxyAction.USAGE:
+                reply = self._engine.request(call)
+                replies.show_usage(usage := reply.json(), self._names)
+                self._exchange.reply(reply, usage)
+
+    # lookups ----------------------------------------------------------------------------------------
+
+    def find(self, kind: str, reference: str) -> Document | None:
+        """Inspect the object that a client means by a name or an ID, if the copy may use it."""
+        names, found = self._names, None
+        for candidate in dict.fromkeys([names.real(reference), reference.removeprefix("/")]):
+            found = self._engine.inspect(kind, candidate)
+            if found and replies.is_listed(kind, found, names, is_selected=True):
+                return found
+        is_external = found and kind != CONTAINERS and not owner_of(found) and PROJECT_LABEL not in labels_of(found)
+        if is_external:
+            noun = kind.removesuffix("s")
+            self._warn(
+                f"the machine's {noun} {reference} is not this copy's, which needs its own: if it is external to "
+                f"Compose, run `appswitch app run -- docker {noun} create {reference}`"
+            )
+        return None
+
+    def image(self, reference: str) -> Document | None:
+        return self._engine.inspect("images", reference)
+
+    def real_path(self, path: str) -> str:
+        return os.path.realpath(path)
+
+    def _require(self, kind: str, reference: str) -> Document:
+        if (found := self.find(kind, reference)) is None:
+            raise DockerError(_NOT_FOUND[kind].format(reference), 404)
+        return found
+
+    def _warn(self, text: str) -> None:
+        self._warnings.append(text)
+        self._proxy.warn(self._part, text)
+
+    # actions ----------------------------------------------------------------------------------------
+
+    def _relay(self, target: str) -> None:
+        self._exchange.relay(self._engine, target, self._names.shown_text)
+
+    def _list(self, call: ApiCall) -> None:
+        kind, names = call.kind, self._names
+        given = filters.parse(call.get("filters"))
+        patterns = given.pop("name", [])
+        real = filters.with_real_project(given, names)
+        for key in real.keys() & _FILTERED_KINDS if kind == CONTAINERS else ():
+            real[key] = [name_of(self.find(_FILTERED_KINDS[key], each) or {"Name": each}) for each in real[key]]
+        limit = int(text) if (text := call.get("limit")).isascii() and text.isdigit() and text[9:] == "" else 0
+        if limit:  # the engine would count the other copies' containers too
+            call = call.with_parameter("limit", "").with_parameter("all", "1")
+        reply = self._engine.request(call.with_parameter("filters", filters.encode(real)))
+        document = reply.json()
+        is_selected = filters.has_project(given) or (kind == NETWORKS and bool(patterns))
+        rows = (document["Volumes"] if kind == VOLUMES else document) or []
+        rows = [row for row in rows if replies.is_listed(kind, row, names, is_selected=is_selected)]
+        if kind == CONTAINERS and is_selected:
+            self._proxy.tracker.use(rows, self._part, is_listing=True)
+        rows = [replies.show(kind, row, names) for row in rows]
+        rows = [row for row in rows if filters.matches_name(patterns, [name_of(row), *(row.get("Names") or ())])]
+        self._exchange.reply(reply, document | {"Volumes": rows} if kind == VOLUMES else rows[: limit or None])
+
+    def _create(self, call: ApiCall) -> None:
+        body, creation = self._exchange.read_body(), Creation(self._proxy.settings, self)
+        with _well_formed():
+            if call.kind == CONTAINERS:
+                creation.container(body, call.get("name"), self._proxy.opened)
+                call = call.with_parameter("name", self._names.real(call.get("name")))
+            elif call.kind == VOLUMES:
+                creation.volume(body)
+            else:
+                creation.network(body)
+        for volume in creation.new_volumes:
+            self._engine.request(ApiCall("POST", "", (VOLUMES, "create")), volume).json()
+        reply = self._engine.request(call, body)
+        document = reply.json()
+        for warning in creation.warnings:
+            self._warn(warning)
+        if call.kind == VOLUMES:
+            replies.show(VOLUMES, document, self._names)
+        elif call.kind == CONTAINERS:
+            own = [f"appswitch: {text}" for text in dict.fromkeys(self._warnings)]
+            document["Warnings"] = [*map(self._names.shown_text, document.get("Warnings") or ()), *own]
+            self._proxy.tracker.use([{"Id": document["Id"]}], "")
+        self._exchange.reply(reply, document)
+
+    def _prune(self, call: ApiCall) -> None:
+        self._exchange.read_body()
+        passes = filters.for_prune(filters.parse(call.get("filters")), self._names)
+        reports = []
+        for each in passes:
+            reply = self._engine.request(call.with_parameter("filters", filters.encode(each)))
+            reports.append(reply.json())
+        self._exchange.reply(reply, replies.merge_prunes(reports, self._names))
+
+    def _start(self, call: ApiCall, container: Document) -> None:
+        body = self._exchange.read_body()
+        reply = self._proxy.tracker.start(container, self._part, lambda: self._engine.request(call, body or None))
+        self._reply_or_raise(reply)
+
+    def _connect(self, call: ApiCall, network: Document) -> None:
+        body = self._exchange.read_body()
+        with _well_formed():
+            Creation(self._proxy.settings, self).connection(body, network, connects=call.pieces[-1] == "connect")
+        self._reply_or_raise(self._engine.request(call, body))
+
+    def _reply_or_raise(self, reply: EngineReply) -> None:
+        if reply.status >= 400:
+            reply.json()
+        self._exchange.reply(reply)
+
+    def _commit(self, call: ApiCall) -> None:
+        call = call.with_parameter("container", self._require(CONTAINERS, call.get("container"))["Id"])
+        change = "LABEL " + " ".join(f'{label}=""' for label in OWN_LABELS)
+        self._relay(call._replace(query=(*call.query, ("changes", change))).target)
+
+    def _build(self, call: ApiCall, target: str) -> None:
+        if self._names.is_separate:
+            self._warn(f"this copy builds an image, and {SHARED_IMAGES}: put ${{APPSWITCH_APP}} into the tag")
+            mode = call.get("networkmode")
+            if mode and mode not in BUILT_IN_NETWORKS:
+                target = call.with_parameter("networkmode", name_of(self._require(NETWORKS, mode))).target
+        self._relay(target)
+
+    def _events(self, call: ApiCall) -> None:
+        real = filters.for_events(filters.parse(call.get("filters")), self._names)
+        with self._engine.open(call.with_parameter("filters", filters.encode(real))) as stream:
+            if stream.status != 200:
+                stream.whole().json()
+            shown = (replies.show_event(event, self._names) for event in stream.documents())
+            self._exchange.stream(stream.headers, filter(None, shown), stream.sock)
+
+
+@contextmanager
+def _well_formed() -> Iterator[None]:
+    """Turn the errors that a field of the wrong type causes into a DockerError."""
+    try:
+        yield
+    except (TypeError, AttributeError, ValueError, LookupError) as error:
+        raise DockerError(f"a field of the request has the wrong type ({error})") from None

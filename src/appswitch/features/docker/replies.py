@@ -1,0 +1,129 @@
+"""Rewrites the engine's descriptions of objects in place, so that they have the client's names and ports. No I/O."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from appswitch.features.docker import ports
+from appswitch.features.docker.names import (
+    BUILT_IN_NETWORKS,
+    CONTAINERS,
+    NETWORKS,
+    OWNER_LABEL,
+    VOLUMES,
+    Names,
+    labels_of,
+    owner_of,
+)
+from appswitch.features.docker.settings import Document
+
+
+def is_listed(kind: str, document: Document, names: Names, *, is_selected: bool = False) -> bool:
+    is_built_in = kind == NETWORKS and document["Name"] in BUILT_IN_NETWORKS
+    return is_built_in or names.lists(owner_of(document), is_selected=is_selected)
+
+
+def show(kind: str, document: Document, names: Names) -> Document:
+    """Rewrite and return an object of a listing or an inspection."""
+    if kind == CONTAINERS:
+        _show_ports(document)
+        _show_container(document, names)
+    elif kind == NETWORKS:
+        for endpoint in (document.get("Containers") or {}).values():
+            _change(endpoint, "Name", names.shown)
+    _change(document, "Name", names.shown)
+    labelled = document.get("Config") or document
+    if labelled.get("Labels"):
+        labelled["Labels"] = names.shown_labels(labelled["Labels"])
+    return document
+
+
+def show_event(event: Document, names: Names) -> Document | None:
+    """Rewrite and return an event, or return None if it is about an object that the copy cannot use."""
+    actor = event.get("Actor") or {}
+    attributes = actor.get("Attributes") or {}
+    match event.get("Type"):
+        case "container" if names.may_use(attributes.get(OWNER_LABEL, "")):
+            actor["Attributes"] = names.shown_labels(attributes)
+        case "network" if names.has_name(attributes.get("name", "")):
+            pass
+        case "volume" if names.has_name(actor.get("ID", "")):
+            _change(actor, "ID", names.shown)
+        case "container" | "network" | "volume":
+            return None
+    _change(actor.get("Attributes") or {}, "name", names.shown)
+    return event
+
+
+def show_usage(usage: Document, names: Names) -> None:
+    """Rewrite the reply of `docker system df`. Since version 1.52 of the API, its lists are one level down."""
+    for kind, key, section in ((CONTAINERS, "Containers", "ContainerUsage"), (VOLUMES, "Volumes", "VolumeUsage")):
+        for holder, name in ((usage, key), (usage.get(section) or {}, "Items")):
+            if holder.get(name):
+                holder[name] = [show(kind, each, names) for each in holder[name] if is_listed(kind, each, names)]
+
+
+def merge_prunes(reports: list[Document], names: Names) -> Document:
+    """Combine the replies of several prunes. Each has a list of names or IDs, and may have a number of bytes."""
+    merged: Document = {}
+    for key, value in (item for report in reports for item in report.items()):
+        if isinstance(value, int):
+            merged[key] = merged.get(key, 0) + value
+        else:
+            merged[key] = [*merged.get(key, ()), *map(names.shown, value or ())]
+    return merged
+
+
+def _change(document: Document, key: str, change: Callable[[str], str]) -> None:
+    """Apply a function to a field that is a string or a list of strings, if the document has it."""
+    if value := document.get(key):
+        document[key] = change(value) if isinstance(value, str) else list(map(change, value))
+
+
+def _show_container(container: Document, names: Names) -> None:
+    def shown_link(link: str) -> str:
+        return ":".join(map(names.shown, link.split(":")))
+
+    def shown_bind(bind: str) -> str:
+        return bind.removeprefix(names.prefix)
+
+    _change(container, "Names", names.shown)
+    host = container.get("HostConfig") or {}
+    _change(host, "NetworkMode", names.shown)
+    _change(host, "Binds", shown_bind)
+    _change(host, "Links", shown_link)
+    for mount in host.get("Mounts") or ():
+        if mount.get("Type") == "volume":
+            _change(mount, "Source", names.shown)
+        if labels := (mount.get("VolumeOptions") or {}).get("Labels"):
+            mount["VolumeOptions"]["Labels"] = names.shown_labels(labels)
+    for mount in container.get("Mounts") or ():
+        _change(mount, "Name", names.shown)
+    settings = container.get("NetworkSettings") or {}
+    if networks := settings.get("Networks"):
+        settings["Networks"] = {names.shown(name): endpoint for name, endpoint in networks.items()}
+        for endpoint in networks.values():
+            _change(endpoint, "Links", shown_link)
+            if endpoint.get("DNSNames"):
+                endpoint["DNSNames"] = list(dict.fromkeys(map(names.shown, endpoint["DNSNames"])))
+
+
+def _show_ports(container: Document) -> None:
+    if not (moved := ports.moved_bindings(labels_of(container))):
+        return
+    if "Config" not in container:  # it is a row of a listing
+        container["Ports"] = [shown for row in container.get("Ports") or () for shown in _shown_rows(row, moved)]
+        return
+    container["HostConfig"]["PortBindings"] = (container["HostConfig"].get("PortBindings") or {}) | moved
+    current = container["NetworkSettings"].get("Ports") or {}
+    for inner in (each for each in moved if current.get(each)):
+        shown = ports.shown_bindings(moved[inner], int(current[inner][0]["HostPort"]))
+        current[inner] = [{"HostIp": address, "HostPort": str(port)} for address, port in shown]
+
+
+def _shown_rows(row: Document, moved: ports.Bindings) -> list[Document]:
+    wanted = moved.get(f"{row['PrivatePort']}/{row['Type']}")
+    if not wanted or not row.get("PublicPort"):
+        return [row]
+    shown = ports.shown_bindings(wanted, row["PublicPort"])
+    return [row | {"IP": address, "PublicPort": port} for address, port in shown]

@@ -1,0 +1,67 @@
+"""Remembers which containers a copy has used and started, because the main copy's may be older than any label."""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from typing import NamedTuple
+
+from appswitch.features.docker.names import FOLDER_LABEL, labels_of, owner_of
+from appswitch.features.docker.settings import DockerSettings, Document
+from appswitch.linux import storage
+from appswitch.linux.process import procfs
+
+
+class Usage(NamedTuple):
+    """The IDs of containers. The field names are JSON keys."""
+
+    used: set[str]  # their ports are on the copy's localhost
+    started: set[str]  # `app down` stops these
+
+
+def read(settings: DockerSettings) -> Usage:
+    """Return what `write` has stored. A missing or damaged file counts as empty."""
+    with suppress(OSError, ValueError, LookupError, TypeError), open(settings.usage_file, "rb") as file:
+        document = json.load(file)
+        return Usage(*(set(document[field]) for field in Usage._fields))
+    return Usage(set(), set())
+
+
+def write(settings: DockerSettings, usage: Usage) -> None:
+    """Replace the file. Raises OSError."""
+    document = {field: sorted(ids) for field, ids in usage._asdict().items()}
+    storage.write_atomically(settings.usage_file, json.dumps(document).encode())
+
+
+def is_from_checkout(container: Document, root: str) -> bool:
+    """Return whether Compose has created a container for a folder of this checkout, and not of one nested in it."""
+    folder = labels_of(container).get(FOLDER_LABEL, "")
+    if not os.path.isabs(folder):
+        return False
+    folder = os.path.realpath(folder)
+    while folder not in (root, "/") and not _is_checkout(folder):
+        folder = os.path.dirname(folder)
+    return folder == root
+
+
+def _is_checkout(folder: str) -> bool:
+    """Return whether a folder is the top of a clone or of a linked worktree, and not of a submodule."""
+    path = f"{folder}/.git"
+    return os.path.isdir(path) or (os.path.isfile(path) and "/modules/" not in procfs.read_text(path))
+
+
+def is_earlier(container: Document, root: str) -> bool:
+    """Return whether a container is this checkout's, but was not created through a copy's socket."""
+    return not owner_of(container) and is_from_checkout(container, root)
+
+
+def sharing_warning(container: Document, root: str) -> str | None:
+    """Return a warning if a container that the main copy uses was created for another checkout."""
+    folder = labels_of(container).get(FOLDER_LABEL)
+    if not folder or not os.path.isdir(folder) or is_from_checkout(container, root):
+        return None
+    return (
+        f"this folder shares its containers and their data with {folder}, because neither is a git worktree: for "
+        "separate ones, use `git worktree add`, or give this copy a name with --as NAME"
+    )
