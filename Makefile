@@ -7,7 +7,7 @@ SHELL := /bin/bash
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
-  test-example test-agents test-starter docs clean
+  test-example test-agents test-starter test-app-docker docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -58,7 +58,7 @@ Develop    make venv | core | bpf   Build .venv; add the tools and the core; add
            make clean               Remove everything that was generated
 Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx"); run them on a bare Debian (root)
            make test-all            Run test, test-slow, test-no-core, test-extended and test-tools (installs 2.5 GB)
-           make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman   Test real engines (root)
+           make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman | test-app-docker   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
            make test-starter        Run a starter project from npm in two worktrees, each with its browser window (root)
@@ -66,7 +66,7 @@ In depth   make compat | suites | differential       Compare with native sockets
            make kernels | pythons | oldest | test-settings   Try other kernels, interpreters, libraries and settings
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
-             WHAT: host udp generators policy flows app testing; as root: workloads streams busy datagrams pressure
+             WHAT: host udp generators policy flows app testing; as root: workloads streams busy datagrams pressure app-docker
              cluster fleet secure gateway containers kubernetes kernel health approaches detection sandbox forward commands
            make sim | sim-signing | bench-all        Simulate 16,000 hosts; rewrite all measured pages (root)
 Release    make check-release       Run the release gate; CHECKS=periodic runs all other checks (root)
@@ -268,6 +268,17 @@ test-compose: core
 	@tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh postgresql dnsmasq-base >/dev/null
 	@folder="$(COMPOSE_DIR)" && folder="$${folder:-$$(tools/compose.sh build/compose)}" && \
 	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/compose/check_setups.py $(PYTEST_ARGS)
+
+# `app up --docker` with Compose 5 on Debian's engine, and on the newest also with Buildx and Testcontainers (as root).
+test-app-docker: core
+	@tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh patchelf >/dev/null
+	@test -d build/testcontainers || $(VENV_PYTHON) -m pip install --quiet --target build/testcontainers 'testcontainers>=4,<5'
+	@folder="$(COMPOSE_DIR)" && export COMPOSE_DIR="$${folder:-$$(tools/compose.sh build/compose)}" && \
+	  $(VENV_PYTHON) -m pytest tests/external/containers/test_app_docker*.py $(PYTEST_ARGS) && \
+	  engine="$$(tools/new-engine.sh build/engines docker experimental)" && \
+	  buildx="$$(tools/new-engine.sh build/engines buildx experimental)" && \
+	  DOCKER_DIR="$$engine" BUILDX_DIR="$$buildx" TESTCONTAINERS_DIR="$$PWD/build/testcontainers" \
+	  $(VENV_PYTHON) -m pytest tests/external/containers/*_app_docker*.py $(PYTEST_ARGS)
 
 # The jobs of docs/guides/nomad.md under conda-forge's Nomad, or the one in NOMAD_DIR (as root).
 test-nomad: core

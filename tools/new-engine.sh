@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# new-engine.sh FOLDER docker|podman|wireguard-go SUITE: unpack that software of a Debian suite below a folder, and print
-# where its programs are.
+# new-engine.sh FOLDER docker|buildx|podman|wireguard-go SUITE: unpack that software of a Debian suite below a folder,
+# and print where its programs are.
 #
 # The suite `experimental` gives the newest of Debian's archive, and takes from sid what it lacks.  Nothing is installed.
 # The packages come from the mirror that apt uses here, and the programs are linked to the suite's own libraries.
@@ -11,6 +11,10 @@ case $engine in
     packages=(docker.io docker-cli)
     programs=(docker dockerd docker-proxy containerd containerd-shim-runc-v2 ctr runc)
     ;;
+  buildx) # with Docker's sources, for the specification of its API
+    packages=(docker-buildx golang-github-docker-docker-dev)
+    programs=(docker-buildx)
+    ;;
   podman)
     packages=(podman aardvark-dns nftables crun runc)
     programs=(podman conmon netavark aardvark-dns nft crun runc)
@@ -19,7 +23,7 @@ case $engine in
     packages=(wireguard-go)
     programs=(wireguard-go)
     ;;
-  *) echo "The engine must be docker, podman or wireguard-go, not $engine." >&2; exit 1 ;;
+  *) echo "The engine must be docker, buildx, podman or wireguard-go, not $engine." >&2; exit 1 ;;
 esac
 
 download() {

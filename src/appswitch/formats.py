@@ -31,6 +31,12 @@ Files that outlive a switch:
     a remembered command     0.9.0   COMMAND_FILE        cli/commands/app/remembered_commands.py
     a sandbox's command      0.9.0                       features/apps/sandbox/store.py
     a running copy's command 0.9.0                       features/apps/state.py
+    the choice of --docker   0.9.0   DOCKER_OPTION_FILE  cli/commands/app/docker.py
+    a copy's Docker token    0.9.0                       features/docker/identity.py
+    its record               0.9.0                       features/docker/identity.py
+    its labels and prefix    0.9.0                       features/docker/names.py
+    the containers it used   0.9.0                       features/docker/usage.py
+    its Docker status        0.9.0                       features/apps/docker_status.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
@@ -79,6 +85,7 @@ Between the processes of one host:
     a sandbox and its runner 0.5.0                       features/apps/runner/sandbox_requests.py
     a command and a window   0.9.0                       features/apps/browse/proxy.py
     its proxy and dialer     0.9.0                       features/apps/browse/dialer.py
+    runner and Docker proxy  0.9.0                       features/docker/link.py
     a forwarder's job        0.7.0                       features/forward/job.py
     its health reports       0.7.0                       model/options/health.py
     container runtime        0.2.0   CONTAINER_RUNTIME   features/containers/runtime/operations.py
@@ -129,6 +136,8 @@ PART_SET_FILE = 1
 PART_HOSTS_FILE = 1
 #: Written since 0.9.0. Earlier releases do not read the file, and start the folder's Procfile if it has one.
 COMMAND_FILE = 1
+#: Written since 0.9.0. Earlier releases do not read the file, and start the application without its own Docker.
+DOCKER_OPTION_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
 #: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read

@@ -18,7 +18,7 @@ disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"
 """
 
 
-def set_up(machine: Machine, more: dict[str, Any] | None = None) -> None:
+def set_up(machine: Machine, more: dict[str, Any] | None = None, *, with_runtime: bool = True) -> None:
     """Install the runtime as a user does, start the engine and load the image. `more`: of daemon.json."""
     settings = {
         "data-root": "/run/docker-data",
@@ -32,7 +32,8 @@ def set_up(machine: Machine, more: dict[str, Any] | None = None) -> None:
     (machine.folder / "containerd.toml").write_text(_CONTAINERD)
     machine.sh("cp daemon.json /etc/docker; containerd -l warn -c containerd.toml &>containerd.log &")
     machine.sh("sysctl -qw net.ipv4.icmp_ratelimit=0")  # no DNS server is there, so each query is refused at once
-    machine.install("docker", "--wait 80")
+    if with_runtime:
+        machine.install("docker", "--wait 80")
     machine.until("test -S /run/containerd/containerd.sock")
     start(machine)
     machine.until("docker version")

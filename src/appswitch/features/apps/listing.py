@@ -10,12 +10,13 @@ from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import diagnosis, readiness, status
+from appswitch.features.apps import diagnosis, docker_status, readiness, status
+from appswitch.features.apps.docker_plan import PROXY_PART
 from appswitch.features.apps.file.document import EXTERNAL, ONCE, format_names
 from appswitch.features.apps.plan import Part, Plan
 from appswitch.features.apps.readiness import Observation
 from appswitch.features.apps.remote_parts import ClusterParts, RemoteInstance
-from appswitch.features.apps.state import CopyRecord
+from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.features.apps.status import InstanceStatus
 from appswitch.model.serving.port_conflicts import Claimant
 
@@ -68,6 +69,22 @@ def rows(
         }
         for row in diagnosis.diagnose_copy(record, observed, has_runner=has_runner)
     ]
+
+
+def container_rows(
+    copy: StateDir, record: CopyRecord, observed: Observation | None, *, is_folder_gone: bool = False
+) -> list[dict[str, Any]]:
+    """Return a row with the keys of a part's for each running container of a copy with its own Docker."""
+    if (docker := docker_status.read(copy)) is None or not copy.has_runner():
+        return []
+    found = []
+    for container in sorted(docker.containers, key=lambda each: each.name):
+        name, label = f"docker:{container.name}", f"{record.name}/{PROXY_PART}"
+        row = InstanceStatus(name, name, label, (), status.RUNNING, "", container.pid)
+        [fields] = rows(record._replace(ended=True, parts=[row]), None, has_runner=False, is_folder_gone=is_folder_gone)
+        ports = sorted({port for port, _ in container.ports})
+        found.append(fields | {"ports": ports, "focused": bool(observed and observed.focused)})
+    return found
 
 
 def with_other_hosts(local: list[dict[str, Any]], plan: Plan, cluster: ClusterParts) -> list[dict[str, Any]]:

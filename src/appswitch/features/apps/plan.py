@@ -16,6 +16,7 @@ from appswitch.features.apps import hostnames
 from appswitch.features.apps.file.document import EXTERNAL, LISTEN, ONCE
 from appswitch.features.apps.hostnames import HOST_VARIABLE, INSTANCE_VARIABLE
 from appswitch.features.apps.sandbox.settings import SandboxSettings, prefixed
+from appswitch.features.docker.settings import DockerSettings
 from appswitch.model.apps import app_tags
 from appswitch.model.serving import placement
 from appswitch.text import system_text
@@ -149,6 +150,8 @@ class Plan(NamedTuple):
     sandbox: SandboxSettings | None = None
     application: str = ""  # the name that all its copies share, such as `shop`; the runner does not get it
     command: Sequence[str] = ()  # the words of `app up -- CMD`, if the copy has no file; the runner does not get them
+    asks_for_docker: bool = False  # its file has `docker = true`; the runner does not get that either
+    docker: DockerSettings | None = None  # is sent apart from the other fields, which released runners take
 
     @classmethod
     def from_json(cls, fields: Sequence[Any], named: Mapping[str, Mapping[str, Any]] | None = None) -> Plan:
@@ -183,7 +186,9 @@ class Plan(NamedTuple):
         The folder and the variables may come from files that a sandbox can write, so they apply only inside it.
         """
         if self.sandbox is None:
-            return Invocation(list(options), folder, system_text.environment({**shell, **variables}))
+            env = {**shell, **variables}
+            env = self.docker.environment(env) if self.docker else env
+            return Invocation(list(options), folder, system_text.environment(env))
         env = system_text.environment({**shell, **prefixed(variables)})
         return Invocation([*options, "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
 
@@ -191,6 +196,10 @@ class Plan(NamedTuple):
     def sandbox_digest(self) -> str:
         """A text that differs between sandboxes, but not between the releases behind a `current` link."""
         return self.sandbox.at(os.path.dirname(self.file)).digest if self.sandbox else ""
+
+    @property
+    def docker_digest(self) -> str:
+        return self.docker.digest if self.docker else ""
 
     @property
     def digest(self) -> str:

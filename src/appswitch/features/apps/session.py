@@ -53,6 +53,7 @@ class Session:
         self.can_roll = False  # runners up to 0.5.0 replace all instances at once
         self.deploy = DeployStatus()
         self.sandbox_digest = ""
+        self.docker_digest = ""
         self.keyboard: Keyboard | None = None  # is read during `wait`
 
     def send(self, op: str, **fields: object) -> None:
@@ -140,6 +141,7 @@ class Session:
             self.can_roll = "deploy" in event
             self.deploy = DeployStatus.from_json(event.get("deploy", {}))
             self.sandbox_digest = event.get("sandbox", "")
+            self.docker_digest = event.get("docker", "")
 
     def _on_closed(self) -> None:
         self.is_closed = True

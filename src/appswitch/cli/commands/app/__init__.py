@@ -8,7 +8,7 @@ and `switches` its switch. `placement` stops the copies that it replaces, and `o
 its way. `request` asks its runner to start parts, and `output` prints their logs. `sandbox` applies `up --sandbox`, and
 `inside` has the subcommands that work in that sandbox. `own_copy` directs those under any other `app run` to their
 copy. `up_arguments` recognizes the command of `up -- CMD`, and `remembered_commands` keeps it. `browse` opens a
-copy's window.
+copy's window, and `docker` applies `up --docker`.
 """
 
 from appswitch.cli.commands.app.command import COMMAND as COMMAND

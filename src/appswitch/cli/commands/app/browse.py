@@ -65,7 +65,9 @@ def browse(values: Values, args: list[str]) -> int:
     if values.flag(PROXY_ONLY.name):
         with closing(_connect_proxy(values, directory, homes)) as connection:
             return _serve_proxy(directory, connection)
-    pages = urls.pages(record.name, listing.rows(record, listing.observe(copy.run_dir, record), has_runner=True))
+    observed = listing.observe(copy.run_dir, record)
+    rows = listing.rows(record, observed, has_runner=True) + listing.container_rows(copy, record, observed)
+    pages = urls.pages(record.name, rows)
     url = _url(values, record, pages, args)
     browser = _find_browser(homes)
     with closing(_connect_proxy(values, directory, homes)) as connection:

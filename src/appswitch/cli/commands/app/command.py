@@ -10,6 +10,7 @@ import os
 from appswitch.cli.commands.app import (
     attach,
     browse,
+    docker,
     focus,
     hosts,
     inside,
@@ -59,13 +60,15 @@ _UP = Subcommand(
         _READY_TIMEOUT,
         _ENV_FILE,
         _HOST_PORTS,
+        docker.ON,
+        docker.OFF,
         *sandbox.OPTIONS,
     ),
     examples=("", "-d", "-- npm run dev", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
-    common_options="--detach --only --env-file --host-ports --timeout --sandbox --egress-allow --file --as",
+    common_options="--detach --only --env-file --host-ports --docker --timeout --sandbox --egress-allow --file --as",
     option_groups={
         "Options": "--detach --only --forget-parts --forget-command --force --all-at-once --timeout --env-file "
-        "--host-ports",
+        "--host-ports --docker --no-docker",
         "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
     },
     details="""
@@ -77,6 +80,9 @@ the repository, and wins over a Procfile. Words that all name parts of the folde
 
 Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses a
 part with `singleton = true` that another host has. That guards against mistakes, and is no lock.
+
+With --docker, the Docker commands of the parts and of `app run` act on this copy alone, and its containers' ports are
+on its localhost. The main folder's copy keeps its containers. A plain terminal is outside every copy.
 
 After --sandbox, all parts and every `app run` in that folder are confined as by `appswitch run --sandbox`. Each of
 its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
@@ -100,9 +106,11 @@ _PRUNE = Subcommand(
     "stop the copies whose folder is gone",
     stop.prune,
     "Stop all your copies whose folder was removed or moved, and delete their logs and browser profiles.",
-    (_STOP_TIMEOUT,),
-    examples=("",),
-    details="`appswitch app ps --all` marks these copies with (gone).",
+    (_STOP_TIMEOUT, docker.REMOVE),
+    examples=("", "--docker"),
+    details="""
+`appswitch app ps --all` marks these copies with (gone). Without --docker, what they have left in Docker is only
+listed.""",
 )
 _RESTART = Subcommand(
     "restart",

@@ -80,6 +80,10 @@ class CopyPlacement:
     def replaced(self) -> list[Copy]:
         return [copy for copy, _ in self._replaced]
 
+    @property
+    def has_default_name(self) -> bool:
+        return self._origin.has_default_name
+
     def former_repository(self) -> str:
         """Return where the repository of a replaced copy was, if it has moved since. Otherwise return ""."""
         former = (discovery.origin_of(*each).repository for each in self.replaced)

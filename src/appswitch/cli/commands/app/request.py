@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import deploy, stop, switches
+from appswitch.cli.commands.app import deploy, docker, stop, switches
 from appswitch.cli.commands.app.deploy import DeployOptions
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
@@ -43,7 +43,7 @@ class Phase(Enum):
     CONNECTING -> CHECKING     a runner is up
     CHECKING   -> SENDING      that runner has this application, and no name is in conflict
     CHECKING   -> CONNECTING   it has exited
-    CHECKING   -> WAITING      its sandbox differs, so it was told to stop
+    CHECKING   -> WAITING      its sandbox or its Docker differs, so it was told to stop
     SENDING    -> ACCEPTED     the runner has replied
     SENDING    -> WAITING      a runner that was already up has begun to exit meanwhile
     WAITING    -> CONNECTING   it has exited
@@ -75,6 +75,11 @@ class StartRequest:
         for_command: bool = False,
         env_files: Sequence[Path] | None = None,
     ) -> None:
+        if distributed and plan.docker:
+            raise SwitchError(
+                f"{plan.name} is spread over several hosts, each of which would have its own containers and data: run "
+                "it on one host, or add --no-docker to `appswitch app up`"
+            )
         self.plan = plan
         self.keys = plan.with_host_steps(keys)
         self._options = options
@@ -159,6 +164,7 @@ class StartRequest:
                 "up",
                 plan=self.plan.to_json(),
                 named_fields=self.plan.named_fields(),
+                docker=self.plan.docker and self.plan.docker._asdict(),
                 start=self.keys,
                 restart=self._restart,
                 spares_others=self._spares_others,
@@ -193,6 +199,7 @@ class StartRequest:
             stop.stop_leftovers(self.state, record, None, timeout=None)
             observed = self._ask_switch()
         self._check_conflicts(observed, distributed=self._distributed)
+        docker.stop_leftovers(self.state, None, unless=plan.docker)
         state.prune(self.state.run_dir, self.state.home)
 
     def _check_runner(self) -> Phase:
@@ -213,6 +220,12 @@ class StartRequest:
         if not self._for_command and session.sandbox_digest != self.plan.sandbox_digest:
             deploy.check_no_step_runs(self.plan, session.rows)
             self._stop_runner("its sandbox has changed")
+            return Phase.WAITING
+        if session.docker_digest != self.plan.docker_digest:
+            if self._for_command:
+                raise SwitchError(f"another command has just changed the Docker of {self.plan.name}: try again")
+            deploy.check_no_step_runs(self.plan, session.rows)
+            self._stop_runner("its choice of --docker, or its engine, has changed")
             return Phase.WAITING
         if not self._for_command and self.needs_new_runner():
             self.stop_old_runner()

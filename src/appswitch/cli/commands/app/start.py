@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from appswitch.cli.commands.app import browse, host_ports, hosts, plain_urls, stop, switches, up_arguments
+from appswitch.cli.commands.app import browse, docker, host_ports, hosts, plain_urls, stop, switches, up_arguments
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app.deploy import DeployOptions
 from appswitch.cli.commands.app.output import Printer
@@ -58,10 +58,11 @@ def up(values: Values, args: list[str]) -> int:
     args = target.parts
     plan, confiner = app_copy.load_with_confiner(values, is_up=True, file=target.file, command=target.command)
     up_arguments.check_program(target, plan)
+    docker.check_options(values, plan)
     keys = plan.select(args, with_needs=not distributed)
     placement = CopyPlacement(values, plan, "up")
     switches.warn_if_unchosen(values, plan, placement.state.run_dir)
-    plan = _follow_move(values, plan, placement)
+    plan = _complete(values, plan, placement, "up")
     if placement.host_parts.is_limited and not distributed:
         keys, distributed = placement.host_parts.select(args), True
         placement.host_parts.announce(keys)
@@ -74,6 +75,7 @@ def up(values: Values, args: list[str]) -> int:
     confiner.save(plan.name)
     up_arguments.announce(values, target, plan)
     host_ports.prepare_up(values, plan, placement.state)
+    docker.prepare_up(values, plan, placement.state)
     if not placement.state.has_runner() and (warning := gradle.shared_home_warning(plan, app_copy.environment())):
         warn(warning)
     on_started = partial(up_arguments.on_started, values, request) if target.command else None
@@ -82,11 +84,13 @@ def up(values: Values, args: list[str]) -> int:
     return _start_attached(request, on_started, browse.advice(values, plan.name), all_parts=not args)
 
 
-def _follow_move(values: Values, plan: Plan, placement: CopyPlacement) -> Plan:
-    """Keep what is remembered for a repository that has moved, and return the plan with its host ports."""
+def _complete(values: Values, plan: Plan, placement: CopyPlacement, command: str) -> Plan:
+    """Keep what is remembered for a repository that has moved, and return the plan with its host ports and Docker."""
     former_repository = placement.former_repository()
     up_arguments.follow_move(values, plan, former_repository)
-    return host_ports.follow_move(values, plan, former_repository)
+    plan = host_ports.follow_move(values, plan, former_repository)
+    command = "up" if placement.replaced else command
+    return docker.apply(values, plan, placement.state, has_default_name=placement.has_default_name, command=command)
 
 
 def _with_replaced_parts(plan: Plan, keys: list[str], placement: CopyPlacement, *, distributed: bool) -> list[str]:
@@ -121,7 +125,7 @@ def restart(values: Values, args: list[str]) -> int:
     named, numbers = select_instances(labels, {key: part.instances for key, part in plan.parts.items()}, args)
     selected = plan.select(named)
     placement = CopyPlacement(values, plan, "restart")
-    plan = _follow_move(values, plan, placement)
+    plan = _complete(values, plan, placement, "restart")
     if not placement.replaced:  # otherwise all instances stop, and must start again
         options = options._replace(numbers=numbers)
     run_dir, record = placement.state.run_dir, placement.previous_record()
@@ -158,7 +162,7 @@ def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If that is down on all hosts, start it for the command's duration."""
     options, plan = DeployOptions.parse(values), app_copy.load_running(values)
     placement = CopyPlacement(values, plan, "run")
-    plan = _follow_move(values, plan, placement)
+    plan = _complete(values, plan, placement, "run")
     run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
     runs_elsewhere = (
         not placement.replaced_keys and not placement.state.has_runner() and placement.host_parts.are_all_remote

@@ -11,7 +11,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
-from appswitch.cli.commands.app import browse, hosts, switches
+from appswitch.cli.commands.app import browse, docker, hosts, switches
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.main import print_status, print_stderr, warn
@@ -77,7 +77,7 @@ def prune(values: Values, _: list[str]) -> int:
     exit_code = _stop_all(gone, timeout, "no running copy has lost its folder")
     for run_dir, home in {(copy.run_dir, copy.home) for copy, _ in app_copy.known_copies(values)}:
         state.prune(run_dir, home)
-    return max(exit_code, browse.prune(values))
+    return max(exit_code, browse.prune(values), docker.prune(values))
 
 
 def _all_copies(values: Values, subject: str) -> list[Copy]:
@@ -165,6 +165,8 @@ def stop_without_runner(
         if (record := copy.read() or last_known) is None:
             return []
         survivors = stop_leftovers(copy, record, keys, timeout)
+        if keys is None:
+            docker.stop_leftovers(copy, timeout)
         if record.parts and not record.ended and not survivors:
             rows = [
                 row._replace(state=status.STOPPED, detail="", pid=None, process=None, urls=[])

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from appswitch.cli.autostart import own_command
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import host_ports, hosts, switches
+from appswitch.cli.commands.app import docker, host_ports, hosts, switches
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import client, paths
@@ -51,6 +51,11 @@ def export(values: Values, args: list[str]) -> int:
         raise SwitchError(
             f"{plan.name} runs in a sandbox, which is stored for you alone, so units could lose it: use `appswitch app "
             "up`, or end the sandbox with `appswitch app up --no-sandbox`"
+        )
+    if docker.is_wanted(values, plan):
+        raise SwitchError(
+            f"{plan.name} has its own Docker, which only a runner serves, so units would use other containers: use "
+            "`appswitch app up`, or end that with `appswitch app up --no-docker`"
         )
     if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
         settings = settings._replace(host_ports=show_ports(ports))
@@ -153,6 +158,7 @@ def exec_part(values: Values, args: list[str]) -> int:
     switches.check_not_nested()
     _wait_for_system_switch(values)
     own = [(copy, record) for copy, record in app_copy.live_copies(values) if record.digest == plan.digest]
+    plan = docker.of_running(values, plan, own[0][0] if own else None, is_strict=True)
     run_dir = switches.ensure(values, plan, own)
     host = readiness.observe(run_dir, plan.digest).host_name
     if values.flag("--marker"):

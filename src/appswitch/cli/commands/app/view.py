@@ -128,7 +128,8 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
     if observed := listing.observe(copy.run_dir, record):
         warn_of_taken_ports(record.name, observed)
     is_gone = app_copy.is_live(copy, record) and discovery.is_folder_gone(record, discovery.origin_of(copy, record))
-    return listing.rows(record, observed, has_runner=copy.has_runner(), is_folder_gone=is_gone)
+    rows = listing.rows(record, observed, has_runner=copy.has_runner(), is_folder_gone=is_gone)
+    return rows + listing.container_rows(copy, record, observed, is_folder_gone=is_gone)
 
 
 def show_logs(values: Values, args: list[str]) -> int:

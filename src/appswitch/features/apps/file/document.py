@@ -93,6 +93,7 @@ class AppFile:
     name: str | None = None
     ip: str | None = None
     strict: bool = False
+    docker: bool = False
     options: dict[str, list[str]] = field(default_factory=dict)  # `egress-allow` and `egress-audit`, for all parts
     host_ports: tuple[int, ...] = ()
     env: dict[str, str] = field(default_factory=dict)

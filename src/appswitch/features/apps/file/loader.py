@@ -50,8 +50,8 @@ _COMPOSE_NAMES = [
     f"{prefix}compose.{suffix}" for prefix in ("", "docker-", "podman-", "container-") for suffix in ("yaml", "yml")
 ]
 _COMPOSE_ADVICE = (
-    "`appswitch app` does not run containers: run it with `docker compose up` on AppSwitch's runtime "
-    "(docs/guides/compose.md), or write an app.toml (see `appswitch app --help`)"
+    "`appswitch app` does not start that by itself: run `appswitch app up --docker -- docker compose up` "
+    "(docs/guides/docker.md), use AppSwitch's runtime (docs/guides/compose.md), or write an app.toml"
 )
 
 
@@ -209,7 +209,7 @@ def checkout(folder: Path) -> Checkout:
     """Derive a folder's names from git's own files (gitrepository-layout(5)), so that git need not be installed."""
     if link := releases.link_in(folder):  # the name must be the same in each release
         return Checkout(_application_name(link.parent.name if link == folder else folder.name))
-    if (worktree := _linked_worktree(folder)) is None:
+    if (worktree := linked_worktree(folder)) is None:
         return Checkout(_application_name(folder.name))
     root, git_dir, common_dir = worktree
     is_bare = not common_dir.name.startswith(".")
@@ -220,7 +220,7 @@ def checkout(folder: Path) -> Checkout:
     return Checkout(name, _dns_label(git_dir if numbered else root))
 
 
-def _linked_worktree(folder: Path) -> tuple[Path, Path, Path] | None:
+def linked_worktree(folder: Path) -> tuple[Path, Path, Path] | None:
     """Return the root, the git directory and the repository's git directory of the worktree around `folder`, if any."""
     for root in (folder, *folder.parents):
         if os.path.isdir(root / ".git"):
@@ -233,7 +233,7 @@ def _linked_worktree(folder: Path) -> tuple[Path, Path, Path] | None:
 
 def _worktree_warning(folder: Path) -> str | None:
     """Return a warning if `folder` is in a linked worktree that lacks env files of the main checkout."""
-    if (worktree := _linked_worktree(folder)) is None or worktree[2].name != ".git":
+    if (worktree := linked_worktree(folder)) is None or worktree[2].name != ".git":
         return None
     return env_files.missing_in_worktree(folder, worktree[2].parent / folder.relative_to(worktree[0]))
 
@@ -242,7 +242,7 @@ def repository(folder: Path) -> Path:
     """Return the git directory that all worktrees of the folder's repository share, or else the folder."""
     if releases.link_in(folder):  # each release may be a clone of its own
         return folder
-    if worktree := _linked_worktree(folder):
+    if worktree := linked_worktree(folder):
         return worktree[2]
     git_dirs = (root / ".git" for root in (folder, *folder.parents))
     return next((git_dir.resolve() for git_dir in git_dirs if os.path.isdir(git_dir)), folder)
@@ -252,7 +252,7 @@ def subfolder(folder: Path) -> str:
     """Return the path of a folder below the root of its worktree of `repository`, or "" if it is that root."""
     if releases.link_in(folder):
         return ""
-    if worktree := _linked_worktree(folder):
+    if worktree := linked_worktree(folder):
         root = worktree[0]
     else:
         root = next((each for each in (folder, *folder.parents) if os.path.isdir(each / ".git")), folder)

@@ -139,7 +139,8 @@ class Planner:
         options += _as_arguments(root.outbound().options())
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
         env = source.dotenv | source.document.env
-        return Plan(root.host, self._file, parts, env, [*options, TRANSPORT_OPTION], application=source.name)
+        plan = Plan(root.host, self._file, parts, env, [*options, TRANSPORT_OPTION], application=source.name)
+        return plan._replace(asks_for_docker=_asks_for_docker(source))
 
     def _add_file(self, scope: _Scope) -> list[str]:
         """Add the parts of a file and of its includes, and return their keys."""
@@ -244,6 +245,10 @@ class Planner:
             stop_timeout=entry.stop_timeout,
             is_per_host=entry.per_host,
         )
+
+
+def _asks_for_docker(source: Source) -> bool:
+    return source.document.docker or any(map(_asks_for_docker, source.included.values()))
 
 
 def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:

@@ -30,6 +30,7 @@ from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.runner import daemons, dependencies, exits, notices, polling, warnings
 from appswitch.features.apps.runner.deploy import Deploy
 from appswitch.features.apps.runner.dialers import Dialers
+from appswitch.features.apps.runner.docker_proxy import DockerProxy
 from appswitch.features.apps.runner.instance import PartInstance, PartProcess
 from appswitch.features.apps.runner.markers import Markers
 from appswitch.features.apps.runner.stopper import Stopper, StopRequest
@@ -67,6 +68,11 @@ class Runner:
         self.deploy = Deploy(plan, self._instances, self.stopper, self._report)
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
         self._dialers = Dialers(loop, run_dir, self.stopper, self.report_for_browser, self._mark_dirty)
+        self._docker = plan.docker and DockerProxy(
+            loop, run_dir, plan, plan.docker, self.stopper, self._report_for_docker, self._observe, self._mark_dirty
+        )
+        #: The seconds that the containers get to stop, if a command has given them.
+        self._container_timeout: float | None = None
         self._observation = Observation()
         #: The keys of the steps that were seen to finish. They stay finished after `down`, on any host.
         self._finished_steps: set[str] = set()
@@ -91,6 +97,8 @@ class Runner:
         self._finished_steps &= self.plan.parts.keys()
         self._warned = set()
         self._observe()
+        if self._docker:
+            self._docker.adopt(self.plan, self._observation)
         self.deploy.begin(request)
         for key in request.start:
             if any(instance.update and request.spares(instance) for instance in self._instances.get(key, ())):
@@ -139,6 +147,7 @@ class Runner:
             del self._instances[key]
         if timeout is not None:
             self.stopper.limit_timeouts(keys, timeout)
+            self._container_timeout = timeout if keys is None else self._container_timeout
         self._mark_dirty()
 
     def pass_input(self, keys: Collection[str] | None, data: bytes) -> None:
@@ -167,8 +176,10 @@ class Runner:
             self._dialers.start(self.plan, proxy_fd, shell)
 
     def finish(self) -> None:
-        """Stop the dialers and the markers, and wait for them. Call this after all parts have stopped."""
+        """Stop the dialers, the containers and the markers, and wait for them. Call this after the parts' stop."""
         self._dialers.stop()
+        if self._docker:
+            self._docker.finish(self._container_timeout)
         self._markers.update({}, {})
         while self.stopper.stops:
             self.stopper.step({})
@@ -191,6 +202,10 @@ class Runner:
         return any(stop.name and stop.key not in self.plan.parts for stop in self.stopper.stops.values())
 
     @property
+    def has_containers(self) -> bool:
+        return bool(self._docker and self._docker.containers)
+
+    @property
     def is_active(self) -> bool:
         pending = any(inst.child or inst.state in (status.WAITING, status.RESTARTING) for inst in self.all_instances())
         pending |= self.deploy.is_active
@@ -209,11 +224,13 @@ class Runner:
         for instance, names in ended.items():
             self._after_exit(instance, names)
         self._dialers.remove_exited()
+        docker_deadline = self._update_docker()
         self._advance_deploy()
         self.stopper.step(self.plan.graph)
         self._start_due()
         self._markers.update(self._wanted_markers(), self.last_shell)
         deadlines = [inst.restart_at for inst in self.all_instances() if inst.state == status.RESTARTING]
+        deadlines += [docker_deadline] if docker_deadline else []
         deadlines += [self._observe_at] if self._must_observe() else []
         deadlines += [time.monotonic() + STEP_INTERVAL] if self.stopper.stops else []
         deadlines += [time.monotonic() + daemons.CHECK_INTERVAL] if len(ended) < len(exited) else []
@@ -221,6 +238,12 @@ class Runner:
 
     def all_instances(self) -> list[PartInstance]:
         return [instance for instances in self._instances.values() for instance in instances]
+
+    def _update_docker(self) -> float | None:
+        """Keep the Docker proxy running, once a command has sent its plan. Return the time of the next attempt."""
+        if self._docker is None or not self._instances:
+            return None
+        return self._docker.update(self.last_shell, lambda: self._is_switch_down)
 
     def _mark_dirty(self) -> None:
         self.is_dirty = True
@@ -235,6 +258,8 @@ class Runner:
         return is_waiting or any(inst.state == status.STARTING for inst in self.all_instances())
 
     def _wants_ports(self) -> bool:
+        if self._docker and self._docker.gateways:
+            return True
         instances = self.all_instances()
         return self._has_recent_start() or any(inst.child and servers.opens_ports(inst.part) for inst in instances)
 
@@ -272,6 +297,8 @@ class Runner:
             elif child and child.exit_code is None:  # it has not registered yet, or has lost its switch
                 instance.observed = None
         self._warn_of_shared_ports()
+        if self._docker:
+            self._docker.on_observation(self._observation)
         now = time.monotonic()
         interval = self._port_watch.interval(has_recent_start=self._has_recent_start())
         self._observe_at = now + (polling.poll_interval(now - self._changed_at) if self._is_starting() else interval)
@@ -283,7 +310,10 @@ class Runner:
             self._open_ports(instance, program)
         if instance.state != status.STARTING or part.kind == ONCE:
             return
-        pending = readiness.unmet_condition(part, program, self._observation)
+        observation = self._observation
+        if self._docker:
+            observation = self._docker.with_container_ports(observation, part, program)
+        pending = readiness.unmet_condition(part, program, observation)
         age = time.monotonic() - child.started_at
         if instance.is_on_trial and (lack := readiness.unmet_by_comparison(part, program, self._observation, age)):
             pending = lack
@@ -292,7 +322,7 @@ class Runner:
         elif pending and part.ready == AUTO and not part.health and self._has_settled(instance, child):
             pending = None
         if pending is None:
-            listeners = self._observation.listeners_of(program)
+            listeners = observation.listeners_of(program)
             ports = sorted({listener.port for listener in listeners if readiness.serves(part, listener)})
             where = ", ".join(instance.status().urls)
             if ports and not where:
@@ -416,7 +446,9 @@ class Runner:
                     self._waits_for_switch = True
                     text = "waiting for the switch: run `appswitch up`"
                     self._set_state(instance, status.WAITING, "for the switch", text)
-                elif launching >= _MAX_LAUNCHING:
+                elif self._docker and (failure := self._docker.failure):
+                    self._set_state(instance, status.FAILED, failure, "not started")
+                elif launching >= _MAX_LAUNCHING or (self._docker and not self._docker.is_ready):
                     instance.state = status.WAITING
                 else:
                     launching += 1
@@ -592,6 +624,11 @@ class Runner:
         """Log a message about the copy's window. It has no log of its own, so the first part's gets it."""
         for key in list(self._instances)[:1]:
             self._report(key, "browser", text)
+
+    def _report_for_docker(self, key: str, text: str) -> None:
+        """Log a message about the containers for the part that has caused it, or else for the first part."""
+        for chosen in [key] if key in self._instances else list(self._instances)[:1]:
+            self._report(chosen, "docker", text)
 
     def _on_notice(self, pid: int, text: str) -> None:
         if self._dialers.has(pid):

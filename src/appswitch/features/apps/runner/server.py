@@ -2,7 +2,7 @@
 
 The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
     up       {plan, named_fields, start, restart, numbers, all_at_once, spares_others, env, distributed, follow, linger,
-             detach}; applies the plan and holds the application, or is refused as `busy` (`turns.py`)
+             detach, docker}; applies the plan and holds the application, or is refused as `busy` (`turns.py`)
     halt     {reason}; the deploy that this command has begun replaces no further instance
     hold     holds the application without changing it
     keep     keeps the application up even when no command holds it
@@ -49,6 +49,7 @@ from appswitch.features.apps.runner.updates import DeployRequest
 from appswitch.features.apps.sandbox import lists
 from appswitch.features.apps.state import CopyRecord, StateDir, read_origin
 from appswitch.features.apps.status import RunnerBusy
+from appswitch.features.docker.settings import DockerSettings
 from appswitch.installation import contents, pinning
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
@@ -141,17 +142,21 @@ class _Server:
     def _timeout(self, deadline: float | None) -> float | None:
         """Return the seconds until the runner's deadline, or until it must look for commands of `app run` again."""
         times = [] if deadline is None else [deadline]
-        if not self._runner.is_active and self._is_started and self._runner.plan.sandbox is None:
+        if not self._runner.is_active and self._is_started and not self._outlasts_parts():
             times.append(self._run_commands.valid_until)
         return max(0.0, min(times) - time.monotonic()) if times else None
 
     def _has_work(self) -> bool:
-        """Return whether a part is active, or a program in the sandbox or under `app run` may still restart one."""
+        """Return whether a part is active, or the copy is wanted and has containers or programs of the user's."""
         runner = self._runner
         if runner.is_active or runner.is_dirty:
             return True
         is_wanted = self._is_kept or any(client.holds and client.lingers for client in self._clients)
-        return is_wanted and not self._is_ending and (runner.plan.sandbox is not None or self._run_commands.exist())
+        return is_wanted and not self._is_ending and (self._outlasts_parts() or self._run_commands.exist())
+
+    def _outlasts_parts(self) -> bool:
+        """Return whether a program in the sandbox may still restart a part, or containers still run."""
+        return self._runner.plan.sandbox is not None or self._runner.has_containers
 
     def _listen_to_sandbox(self, copy_digest: str) -> None:
         try:
@@ -217,6 +222,8 @@ class _Server:
         match message:
             case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
                 plan = Plan.from_json(fields, message.get("named_fields"))
+                if docker := message.get("docker"):
+                    plan = plan._replace(docker=DockerSettings.from_json(docker))
                 # A command up to 0.5.0 sends neither field, and would not wait for the end of a rolling restart.
                 numbers, all_at_once = message.get("numbers", {}), bool(message.get("all_at_once", True))
                 spares_others = bool(message.get("spares_others"))
@@ -255,6 +262,9 @@ class _Server:
     def _up(self, client: CommandConnection, request: DeployRequest, message: wire.Message) -> None:
         plan, runner = request.plan, self._runner
         if self._is_ending or (plan.digest, plan.sandbox_digest) != (runner.plan.digest, runner.plan.sandbox_digest):
+            return
+        if plan.docker != runner.plan.docker:  # a command up to 0.8.0 knows no such setting
+            client.refuse(f"{plan.name} runs with another choice of --docker: run `appswitch app down` first")
             return
         self._origin = read_origin(self._state.path) or self._origin
         runner.browser_variable = window_requests.browser_variable(self._state, plan, request.shell or {})
@@ -320,6 +330,7 @@ class _Server:
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,
+            "docker": runner.plan.docker_digest,
             "survivors": runner.stopper.survivors[:],
         }
         for client in self._clients:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.features.sandbox.launch import browser_profiles, paths
+from appswitch.features.sandbox.launch import copy_folders, paths
 from appswitch.model.sandbox.layout import SandboxLayout
 from appswitch.model.sandbox.request import SandboxError
 from appswitch.model.sandbox.user_folders import UserFolders
@@ -29,6 +29,7 @@ class OwnFiles:
         self.switch_folders = _real_paths(*run_dirs, *user_folders, *_SYSTEM_SWITCH_FOLDERS)
         #: The real paths of the folders that hold the homes of profiles. New homes go into the first.
         self.homes = _real_paths(self._user.homes, default.homes)
+        self._run_dirs = list(dict.fromkeys(run_dirs))
         self._state_homes = list(dict.fromkeys([self._user.state, default.state]))
         self.profiles = os.path.realpath(self._user.profiles)
 
@@ -43,7 +44,7 @@ class OwnFiles:
         for folder in (*self.switch_folders, *self.homes):
             if os.path.isdir(folder):
                 layout.hide(folder)
-        browser_profiles.hide(layout, self._home, self._state_homes)
+        copy_folders.hide(layout, self._home, self._state_homes, self._run_dirs)
 
     def check_profiles(self, layout: SandboxLayout, used_files: list[str]) -> list[str]:
         """Raise SandboxError if the sandbox could change a file of its own profile. Return a warning for others."""

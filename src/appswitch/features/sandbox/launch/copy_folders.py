@@ -1,4 +1,4 @@
-"""Keeps the browser profiles of `appswitch app browse` from a sandbox. They have logins, and the windows' settings."""
+"""Keeps from a sandbox the browser profiles of `app browse`, and the copies' sockets of `app up --docker`."""
 
 from __future__ import annotations
 
@@ -10,21 +10,26 @@ from appswitch.model.sandbox.layout import READ, WRITE, SandboxLayout, contains
 from appswitch.model.sandbox.request import SandboxError
 
 
-def hide(layout: SandboxLayout, home: str, state_homes: list[str]) -> None:
-    """Hide the folders of the profiles. Raises SandboxError if the user has asked for a path in one of them."""
-    recorded = [
-        entry.path for state in state_homes for entry in paths.list_folder(f"{state}/{user_folders.STATE_LINKS}")
-    ]
-    folders = [f"{state}/{user_folders.BROWSERS}" for state in (*state_homes, *recorded)]
-    for folder in dict.fromkeys(map(os.path.realpath, (*folders, *_package_folders(home)))):
+def hide(layout: SandboxLayout, home: str, state_homes: list[str], run_dirs: list[str]) -> None:
+    """Hide the folders of both. Raises SandboxError if the user has asked for a path in one of them."""
+    with_links = (*state_homes, *(f"{run_dir}/state" for run_dir in run_dirs))
+    recorded = [entry.path for each in with_links for entry in paths.list_folder(f"{each}/{user_folders.STATE_LINKS}")]
+    states = [*state_homes, *recorded]
+    profiles = [*(f"{state}/{user_folders.BROWSERS}" for state in states), *_package_folders(home)]
+    _hide_folders(layout, profiles, "the browser profiles of `app browse`")
+    _hide_folders(layout, [f"{state}/{user_folders.DOCKER}" for state in states], "the copies' Docker sockets")
+
+
+def _hide_folders(layout: SandboxLayout, folders: list[str], contents: str) -> None:
+    for folder in dict.fromkeys(map(os.path.realpath, folders)):
         for path, access in layout.entries.items():
             if access in (READ, WRITE) and contains(folder, path):
-                raise SandboxError(f"{path} belongs to the browser profiles of `app browse`, which no sandbox may see")
-        if layout.is_visible(folder):  # only what exists can be hidden, and `app browse` may create it later
+                raise SandboxError(f"{path} belongs to {contents}, which no sandbox may see")
+        if layout.is_visible(folder):  # only what exists can be hidden, and `appswitch app` may create it later
             try:
                 paths.make_private_folder(folder)
             except OSError:
-                continue  # `app browse` has the same permissions
+                continue  # that command has the same permissions
             layout.hide(folder)
 
 

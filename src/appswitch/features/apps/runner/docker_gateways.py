@@ -1,0 +1,47 @@
+"""Opens the ports of a copy's parts at the gateways of its containers' networks, which are addresses of the machine."""
+
+from __future__ import annotations
+
+import errno
+import socket
+from collections.abc import Callable, Collection, Sequence
+from itertools import product
+
+from appswitch.control import wire
+
+_BACKLOG = 4096
+
+
+class GatewayPorts:
+    """The listeners that one proxy has got. `send` takes a message of `docker/link.py` and its descriptors."""
+
+    def __init__(self, send: Callable[[wire.Message, Sequence[int]], None], warn: Callable[[str], None]) -> None:
+        self._send = send
+        self._warn = warn
+        self._open: set[tuple[str, int]] = set()
+
+    def update(self, gateways: Collection[str], ports: Collection[int]) -> None:
+        """Give the proxy a listener for each gateway and port, and make it close all others."""
+        wanted = set(product(gateways, ports))
+        for address, port in self._open - wanted:
+            self._send({"op": "close", "address": address, "port": port}, ())
+        self._open &= wanted
+        for address, port in sorted(wanted - self._open):
+            try:
+                with socket.create_server((address, port), backlog=_BACKLOG) as listener:
+                    self._send({"op": "listen", "address": address, "port": port}, [listener.fileno()])
+                self._open.add((address, port))
+            except OSError as error:
+                if error.errno != errno.EADDRNOTAVAIL:
+                    reason = "a server of the machine has it" if error.errno == errno.EADDRINUSE else "it needs root"
+                    self._warn(f"at host-gateway, port {port} leads to the machine and not to this copy: {reason}")
+
+
+def is_of_machine(address: str) -> bool:
+    """Return whether this machine has an IPv4 address."""
+    try:
+        with socket.socket() as sock:
+            sock.bind((address, 0))
+    except OSError:
+        return False
+    return True
