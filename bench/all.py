@@ -32,6 +32,7 @@ TARGETS = (
     "bench-forward",
     "bench-commands",
     "bench-containers",
+    "bench-app-docker",
     "bench-kubernetes",
     "bench-detection",
     "bench-fleet",

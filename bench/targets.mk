@@ -7,7 +7,7 @@ WHAT ?= $(if $(filter-out 0 --quick --no-write,$(shell id -u) $(BENCH_ARGS)),,wo
 SIM_ARGS ?=
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads streams busy datagrams pressure sandbox forward commands failover system-calls
+  detection fleet workloads streams busy datagrams pressure sandbox forward app-docker commands failover system-calls
 .PHONY: bench bench-all $(addprefix bench-,$(BENCHMARKS)) sim sim-signing
 
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
@@ -73,6 +73,11 @@ bench-containers: dev
 	@tools/debian-packages.sh docker.io busybox-static iproute2 iperf nginx-light wrk redis-server redis-tools gcc libc6-dev >/dev/null
 	@$(VENV_PYTHON) tools/build_runtime.py
 	@$(VENV_PYTHON) -m bench.features.containers $(BENCH_ARGS)
+
+# Measure a container's published port in a copy and outside (as root); writes a section of docs/results/container-benchmarks.md.
+bench-app-docker: core
+	@tools/debian-packages.sh docker.io busybox-static git iproute2 iperf gcc libc6-dev >/dev/null
+	@$(VENV_PYTHON) -m bench.features.app_docker $(BENCH_ARGS)
 
 # Measure a Service beside kube-proxy (as root); writes a section of docs/results/container-benchmarks.md.
 bench-kubernetes: kubernetes-lab
