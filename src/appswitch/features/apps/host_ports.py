@@ -13,12 +13,12 @@ from pathlib import Path
 
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.remembered import RememberedSetting, Setting
+from appswitch.features.apps.remembered import RememberedSetting, SettingKind
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
 
 _OPTION = "--host-port="
-_SETTING = Setting("host-ports", "the host ports", "set them again with `appswitch app up --host-ports`")
+_SETTING = SettingKind("host-ports", "the host ports", "set them again with `appswitch app up --host-ports`")
 
 
 def added(plan: Plan, ports: HostPorts) -> Plan:

@@ -15,7 +15,7 @@ from appswitch.linux import storage
 _Value = TypeVar("_Value")
 
 
-class Setting(NamedTuple):
+class SettingKind(NamedTuple):
     """One kind of value that is remembered."""
 
     directory: str  # the name of its directory in a state home
@@ -30,7 +30,7 @@ class RememberedSetting:
     first of the state `homes` that has it.
     """
 
-    def __init__(self, setting: Setting, repository: Path, homes: Sequence[str], subfolder: str = "") -> None:
+    def __init__(self, setting: SettingKind, repository: Path, homes: Sequence[str], subfolder: str = "") -> None:
         self._setting = setting
         self._owner = {"repository": str(repository)} | ({"folder": subfolder} if subfolder else {})
         name = hashlib.sha256(os.fsencode("\0".join(self._owner.values()))).hexdigest()[:16]

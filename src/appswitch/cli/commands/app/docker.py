@@ -17,7 +17,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps import docker_plan, docker_status
 from appswitch.features.apps.file import loader, releases
 from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.remembered import RememberedSetting, Setting
+from appswitch.features.apps.remembered import RememberedSetting, SettingKind
 from appswitch.features.apps.state import StateDir
 from appswitch.features.docker import contexts, housekeeping, identity
 from appswitch.features.docker.identity import Fate, GitCheckout, Record
@@ -28,7 +28,9 @@ from appswitch.model.capabilities import FORWARDERS
 ON = Option("--docker", "", "give each copy its own Docker containers and data; remembered for all worktrees")
 OFF = Option("--no-docker", "", "end that; the copies' containers and volumes are kept")
 REMOVE = Option("--docker", "", "also remove the containers, volumes and networks of removed worktrees")
-_SETTING = Setting("docker-options", "the choice of --docker", f"give {ON.name} or {OFF.name} to `appswitch app up`")
+_SETTING = SettingKind(
+    "docker-options", "the choice of --docker", f"give {ON.name} or {OFF.name} to `appswitch app up`"
+)
 #: sun_path holds 108 bytes, including the terminating NUL (unix(7)).
 _MAX_SOCKET_PATH = 107
 _DOCKER_COMMAND = re.compile(r"(?<![\w.-])docker(-compose)?(\s|$)")

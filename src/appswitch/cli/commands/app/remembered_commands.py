@@ -17,10 +17,10 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.apps import discovery, reconcile
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.file import loader, releases, start_command
-from appswitch.features.apps.remembered import RememberedSetting, Setting
+from appswitch.features.apps.remembered import RememberedSetting, SettingKind
 from appswitch.features.apps.sandbox.store import Confinement, ConfinementStore
 
-_SETTING = Setting(
+_SETTING = SettingKind(
     "commands", "the start command", "give it again with `appswitch app up -- CMD`, or use --forget-command"
 )
 
