@@ -1,5 +1,9 @@
 """`app up --docker` with a real engine: the main case, and the guards of data and sandboxes."""
 
+import json
+import os
+from urllib.parse import quote
+
 import pytest
 
 from external.containers.desk import IDLE, SERVE, WITH_VOLUME, Desk
@@ -206,6 +210,33 @@ def test_the_socket_serves_no_sandbox_and_no_other_user(desk):
 
 
 @pytest.mark.security
+def test_a_container_with_dockers_socket_controls_only_its_copy(desk):
+    main = desk.project(QUICK)
+    fix = main.worktree()
+    label = "com.docker.compose.project=shop"
+    create = f"docker volume create --label {label} data"
+    main.sh(create)
+    fix.up("--docker")
+    run = f"docker run --rm -v /usr:/usr:ro -v {{}}:/s {BOX} /usr/bin/curl -fsS --unix-socket /s".format
+
+    # The reaper of Testcontainers removes what has the label of a project.
+    filters = quote(json.dumps({"label": [label]}))
+    fix.inside(f"{create}; {run('/var/run/docker.sock')} -X POST http://docker/v1.41/volumes/prune?filters={filters}")
+    assert desk.real("volume") == {"data"}
+    assert main.sh("docker volume inspect -f '{{len .Labels}}' data") == "1"
+
+    path = fix.inside(f"docker create -v /run/docker.sock:/s {BOX} true &>/dev/null; echo ${{DOCKER_HOST#unix://}}")
+    assert "curl: (" in main.refusal(f"{run(path)} http://docker/_ping")
+    assert "curl: (" in desk.machine.refusal(f"curl -fsS --unix-socket {path} http://docker/_ping")
+
+    fix.down()
+    main.sh("docker start -a $(docker ps -aq) || true")  # the engine creates a folder for the missing socket
+    assert os.path.isdir(path)
+    fix.up()
+    assert fix.inside(f"{run('/run/docker.sock')} http://docker/_ping 2>/dev/null") == "OK"
+
+
+@pytest.mark.security
 def test_what_cannot_be_separated_is_refused_or_named(desk):
     main = desk.project(QUICK)
     fix = main.worktree()
@@ -221,8 +252,8 @@ def test_what_cannot_be_separated_is_refused_or_named(desk):
         f"{api}/v1.41/volumes/outer/wipe": "is unknown, so it cannot be kept to this copy",
     }
     named = {
-        f"docker create -v ${{DOCKER_HOST#unix://}}:/s {BOX}": "through /var/run/docker.sock, a container sees",
-        f"docker create -v /run/docker.sock:/s:ro {BOX}": "controls the containers of all copies",
+        f"docker create -v ${{DOCKER_HOST#unix://}}:/s {BOX}": "a container gets this copy's socket",
+        f"docker create -v /run:/s:ro {BOX}": "controls the containers of all copies",
         f"docker create -v {main.path}:/s {BOX}": "lies outside this worktree",
         f"docker create -v outer:/s {BOX}": "the machine's volume outer is not this copy's",
     }

@@ -126,6 +126,35 @@ def test_clients_see_their_own_names_and_ports(desk):
     assert "port is already allocated" in fix.refusal_inside(f"docker run -d -p 5432:80 {BOX}")
 
 
+def test_a_client_of_the_api_gets_what_it_gets_natively(desk):
+    fix = desk.project(QUICK).worktree()
+    fix.up()
+    client = f"/usr/bin/python3 {desk.sources}/use_api.py"
+    expected = {
+        "a port without a protocol": "hello",
+        "exit codes of containers that remove themselves": [3] * 5,
+        "a qualified name": "hello",
+        "aliases": ["site"],
+        "publishing 8123": ["/web"],
+        "publishing 80": [],
+        "the name in statistics": "/web",
+        "pages at the ports of a range": ["hello"] * 3,
+        "the earlier name": "/web",
+    }
+    assert json.loads(fix.inside(f"{client} late")) == expected
+    assert json.loads(fix.sh(f"{client} early")) == expected
+
+
+def test_publishing_all_ports_keeps_them_off_the_machines_addresses(desk):
+    fix = desk.project(QUICK).worktree()
+    fix.up()
+    run = f"docker run -d --name web -P --expose 80 --expose 53/udp {BOX} httpd -f -h /www"
+    output = fix.inside(f"{run}; until_ok curl -fsS localhost:$(docker port web 80 | cut -d: -f2)")
+    assert "53/udp is not published" in output
+    assert output.endswith("hello")
+    assert re.fullmatch(r"80/tcp -> 127\.0\.0\.1:\d+", fix.sh("docker port $(docker ps -q)"))
+
+
 def test_links_and_shared_namespaces_stay_in_the_copy(desk):
     main, fix = both(desk, QUICK)
     main.sh(f"{RUN_DB}; docker exec db sh -c 'echo machine >/data/owner'")

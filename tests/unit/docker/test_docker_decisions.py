@@ -116,7 +116,7 @@ def test_only_fields_that_hold_names_change():
     create(FIX, body)
     assert (body["Env"], body["Cmd"]) == (["HOST=db"], ["db"])
     assert body["HostConfig"]["Links"] == [f"{FIX.prefix}cache:cache"]
-    assert body["NetworkingConfig"]["EndpointsConfig"] == {f"{FIX.prefix}net": {"Aliases": ["db"]}}
+    assert body["NetworkingConfig"]["EndpointsConfig"] == {f"{FIX.prefix}net": {"Aliases": ["db", "db.net"]}}
     row = {"Names": [f"/{text}"], "Command": text, "Labels": {"note": text, OWNER_LABEL: FIX.owner}}
     assert replies.show("containers", row, FIX) == {"Names": ["/db"], "Command": text, "Labels": {"note": text}}
 

@@ -10,10 +10,10 @@ from pathlib import Path
 from typing import Any
 
 from appswitch.features.docker.engine import DockerEngine
-from appswitch.features.docker.settings import SOCKET_SUFFIX, DockerError
+from appswitch.features.docker.settings import DEFAULT_SOCKET, SOCKET_SUFFIX, DockerError
 
-_DEFAULT_CONTEXT, _DEFAULT_HOST = "default", "unix:///var/run/docker.sock"
 _UNIX = "unix://"
+_DEFAULT_CONTEXT, _DEFAULT_HOST = "default", _UNIX + DEFAULT_SOCKET
 #: Seconds for which a command waits for the engine's answer.
 TIMEOUT = 30.0
 
@@ -27,7 +27,7 @@ def find_engine(environ: Mapping[str, str]) -> str:
             f"{origin} names an engine by {place[:20]}://, whose ports and folders may be another machine's: use one "
             "with a Unix socket, or add --no-docker"
         )
-    path = os.path.abspath(host.removeprefix(_UNIX) or _DEFAULT_HOST.removeprefix(_UNIX))
+    path = os.path.abspath(host.removeprefix(_UNIX) or DEFAULT_SOCKET)
     if path.endswith(SOCKET_SUFFIX):
         raise DockerError(f"{origin} names the socket of a copy, not that of an engine: unset it")
     return path

@@ -21,7 +21,7 @@ from appswitch.features.docker.names import (
     labels_of,
     name_of,
 )
-from appswitch.features.docker.settings import SOCKET_SUFFIX, DockerError, DockerSettings, Document
+from appswitch.features.docker.settings import DEFAULT_SOCKET, SOCKET_SUFFIX, DockerError, DockerSettings, Document
 
 _HOST_GATEWAY = "host-gateway"
 _OF_CONTAINER = "container:"
@@ -37,6 +37,9 @@ class EngineLookups(Protocol):
     def image(self, reference: str) -> Document | None: ...
 
     def real_path(self, path: str) -> str: ...
+
+    def choose_port(self, candidates: range) -> int:
+        """Return a port of the copy for a new container."""
 
 
 def field(document: Document, key: str) -> Any:
@@ -81,7 +84,7 @@ class Creation:
         container = self._container(field(body, "Container") or "")
         body["Container"] = container["Id"]
         if connects and network["Name"] not in BUILT_IN_NETWORKS:
-            self._endpoint(_table(body, "EndpointConfig"), self._names.shown(name_of(container)))
+            self._endpoint(_table(body, "EndpointConfig"), self._names.shown(name_of(container)), network["Name"])
 
     def container(self, body: Document, name: str, opened: Collection[int]) -> None:
         """Rewrite a container that the client calls `name`. `opened` has the machine's ports of the copy's URLs."""
@@ -92,7 +95,7 @@ class Creation:
         self._networks(body, host, name.removeprefix("/"))
         self._mounts(body, host, image)
         # Both labels are always set, because a container would otherwise inherit them from its image.
-        own = {PORTS_LABEL: self._ports(host, opened), GATEWAY_LABEL: self._host_gateway(host)}
+        own = {PORTS_LABEL: self._ports(body, host, image, opened), GATEWAY_LABEL: self._host_gateway(host)}
         body["Labels"] = self._names.real_labels(field(body, "Labels")) | own
 
     def _name_and_label(self, body: Document) -> None:
@@ -125,7 +128,7 @@ class Creation:
             host["NetworkMode"] = self._network_name(mode)
             real = real or {host["NetworkMode"]: {}}
         for network in real.keys() - BUILT_IN_NETWORKS:
-            self._endpoint(real[network], name)
+            self._endpoint(real[network], name, network)
         body["NetworkingConfig"]["EndpointsConfig"] = real
 
     def _network_name(self, reference: str) -> str:
@@ -134,11 +137,13 @@ class Creation:
         found = self._lookups.find(NETWORKS, reference)
         return name_of(found) if found else self._names.real(reference)
 
-    def _endpoint(self, endpoint: Document, name: str) -> None:
-        """Let the network's other containers resolve the name that the client knows."""
+    def _endpoint(self, endpoint: Document, name: str, network: str) -> None:
+        """Let the network's other containers resolve the names that the client knows, also as NAME.NETWORK."""
         if self._names.is_separate:
             self._links(endpoint)
-            endpoint["Aliases"] = list(dict.fromkeys(filter(None, [*(field(endpoint, "Aliases") or ()), name])))
+            aliases = list(filter(None, [*(field(endpoint, "Aliases") or ()), name]))
+            qualified = [f"{alias}.{self._names.shown(network)}" for alias in aliases]
+            endpoint["Aliases"] = list(dict.fromkeys([*aliases, *qualified]))
 
     def _links(self, config: Document) -> None:
         def real(link: str) -> str:
@@ -149,16 +154,33 @@ class Creation:
         if links := field(config, "Links"):
             config["Links"] = list(map(real, links))
 
-    def _ports(self, host: Document, opened: Collection[int]) -> str:
+    def _ports(self, body: Document, host: Document, image: Document, opened: Collection[int]) -> str:
         """Move the bindings, and return the value of PORTS_LABEL."""
-        bindings = field(host, "PortBindings") or {}
+        bindings, exposed = field(host, "PortBindings") or {}, field(body, "ExposedPorts") or {}
+        if self._names.is_separate and field(host, "PublishAllPorts"):
+            host["PublishAllPorts"] = False  # the engine would publish them at all addresses of the machine
+            self._publish_all(bindings, [*((image.get("Config") or {}).get("ExposedPorts") or ()), *exposed])
         for binding in (each for group in bindings.values() for each in group or ()):
             field(binding, "HostIp")
             field(binding, "HostPort")
         host["PortBindings"], moved = ports.split_moved(bindings, is_separate=self._names.is_separate, opened=opened)
+        for inner in [each for each in exposed if ports.with_protocol(each) in moved]:
+            exposed[ports.with_protocol(inner)] = exposed.pop(inner)  # the engine compares the keys as text
+        for binding in (each for group in moved.values() for each in group):
+            if len(candidates := ports.range_of(str(binding.get("HostPort")))) > 1:
+                binding["HostPort"] = str(self._lookups.choose_port(candidates))
         for inner in (each for each in bindings if bindings[each] and not ports.is_tcp(each)):
             self.warnings.append(f"the port {inner} is only on the machine, because a copy has only TCP ports")
         return json.dumps(moved) if moved else ""
+
+    def _publish_all(self, bindings: ports.Bindings, exposed: Collection[str]) -> None:
+        """Add a binding for each exposed TCP port that has none."""
+        bound = {ports.with_protocol(inner) for inner, group in bindings.items() if group}
+        for inner in sorted(set(map(ports.with_protocol, exposed)) - bound):
+            if ports.is_tcp(inner):
+                bindings[inner] = [{"HostIp": "", "HostPort": ""}]
+            else:
+                self.warnings.append(f"the port {inner} is not published, because a copy has only TCP ports")
 
     def _host_gateway(self, host: Document) -> str:
         """Replace `host-gateway` by the gateway of the container's network, and return the value of GATEWAY_LABEL."""
@@ -233,11 +255,19 @@ class Creation:
             self.warnings.append(f"all copies share the data in {device}, which a volume mounts")
 
     def _bound_path(self, path: str, *, is_writable: bool) -> str:
-        """Return the path to mount, and warn if it is shared. The engine's socket replaces a copy's."""
-        if self._lookups.real_path(path).endswith(SOCKET_SUFFIX):
-            path = self._settings.engine
-        real_path = self._lookups.real_path(path)
-        if _contains(real_path, self._lookups.real_path(self._settings.engine)):
+        """Return the path to mount, and warn if it is shared.
+
+        In a separate copy, a container gets the copy's socket for any of Docker's. At the engine's, the names that it
+        knows would be the main folder's. The main copy's containers get the engine's, as they may outlast the copy.
+        """
+        real_path, engine = self._lookups.real_path(path), self._lookups.real_path(self._settings.engine)
+        if real_path.endswith(SOCKET_SUFFIX) or real_path in (engine, self._lookups.real_path(DEFAULT_SOCKET)):
+            if self._names.is_separate:
+                self.warnings.append(f"at {path}, a container gets this copy's socket, which it can use only as root")
+                return self._settings.socket
+            if real_path.endswith(SOCKET_SUFFIX):
+                path, real_path = self._settings.engine, engine
+        if _contains(real_path, engine):
             self.warnings.append(f"through {path}, a container sees and controls the containers of all copies")
         elif is_writable and self._names.is_separate and not _contains(self._settings.root, real_path):
             self.warnings.append(f"{path} is mounted writable and lies outside this worktree, so all copies share it")

@@ -21,6 +21,8 @@ class ProxyAction(Enum):
     PRUNE = auto()  # only the copy's objects are removed
     START = auto()  # the container's ports are on the copy's localhost before the reply
     USE = auto()  # like PASS, and the copy gets the ports of a container that runs already
+    WAIT = auto()  # like PASS, also for a container that has exited and removed itself right after its start
+    STATISTICS = auto()  # the stream has the client's name
     RENAME = auto()  # the new name gets the prefix
     CONNECT = auto()  # the container in the body must be the copy's too
     COMMIT = auto()  # the container in the query must be the copy's, and the image does not inherit our labels
@@ -39,6 +41,8 @@ ENDPOINTS = {
     "POST /containers/{id}/attach": ProxyAction.USE,
     "GET /containers/{id}/attach/ws": ProxyAction.USE,
     "POST /containers/{id}/exec": ProxyAction.USE,
+    "POST /containers/{id}/wait": ProxyAction.WAIT,
+    "GET /containers/{id}/stats": ProxyAction.STATISTICS,
     "POST /containers/{id}/rename": ProxyAction.RENAME,
     "DELETE /containers/{id}": ProxyAction.PASS,
     "GET /containers/{id}/archive": ProxyAction.PASS,
@@ -47,7 +51,6 @@ ENDPOINTS = {
     "GET /containers/{id}/changes": ProxyAction.PASS,
     "GET /containers/{id}/export": ProxyAction.PASS,
     "GET /containers/{id}/logs": ProxyAction.PASS,
-    "GET /containers/{id}/stats": ProxyAction.PASS,
     "GET /containers/{id}/top": ProxyAction.PASS,
     "POST /containers/{id}/kill": ProxyAction.PASS,
     "POST /containers/{id}/pause": ProxyAction.PASS,
@@ -55,7 +58,6 @@ ENDPOINTS = {
     "POST /containers/{id}/stop": ProxyAction.PASS,
     "POST /containers/{id}/unpause": ProxyAction.PASS,
     "POST /containers/{id}/update": ProxyAction.PASS,
-    "POST /containers/{id}/wait": ProxyAction.PASS,
     "GET /volumes": ProxyAction.LIST,
     "POST /volumes/create": ProxyAction.CREATE,
     "POST /volumes/prune": ProxyAction.PRUNE,

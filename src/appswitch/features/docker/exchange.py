@@ -17,7 +17,7 @@ from appswitch.features.docker.settings import DockerError, Document
 #: The maximum size in bytes of a request's head, and of a body that is rewritten. A larger one is refused.
 _MAX_HEAD, _MAX_BODY = 1 << 20, 16 << 20
 _FRAMING = (b"connection", b"content-length", b"transfer-encoding")
-_JSON = ((b"Content-Type", b"application/json"),)
+JSON_HEADERS = ((b"Content-Type", b"application/json"),)
 _PHRASES = {status.value: status.phrase for status in HTTPStatus}
 
 
@@ -62,7 +62,7 @@ class Exchange:
     def fail(self, error: DockerError) -> None:
         """Send an error as the engine would, unless a reply has begun."""
         if not self._has_replied:
-            self.reply(EngineReply(error.status, _JSON, b""), {"message": str(error)})
+            self.reply(EngineReply(error.status, JSON_HEADERS, b""), {"message": str(error)})
 
     def stream(self, headers: Headers, documents: Iterable[Document], source: socket.socket) -> None:
         """Send objects as they arrive from `source`, which is shut down when the client leaves."""

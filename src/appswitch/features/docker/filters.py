@@ -6,11 +6,14 @@ import json
 import re
 from collections.abc import Sequence
 
+from appswitch.features.docker import ports
 from appswitch.features.docker.names import OWNER_LABEL, PROJECT_LABEL, Names
-from appswitch.features.docker.settings import DockerError
+from appswitch.features.docker.settings import DockerError, Document
 
 Filters = dict[str, list[str]]
 _LABEL, _NOT_LABEL = "label", "label!"
+#: The field of a listed port that each filter compares.
+PORT_FIELDS = {"publish": "PublicPort", "expose": "PrivatePort"}
 _PROJECT = f"{PROJECT_LABEL}="
 
 
@@ -56,6 +59,15 @@ def matches_name(patterns: Sequence[str], names: Sequence[str]) -> bool:
         except re.error:  # the engine ignores such a pattern too
             continue
     return not patterns
+
+
+def matches_ports(selection: Filters, rows: Sequence[Document]) -> bool:
+    """Apply the filters `publish` and `expose` to a container's shown ports. It must match one value of either."""
+    for key, value in ((key, value) for key, values in selection.items() for value in values):
+        numbers, _, protocol = ports.with_protocol(value).partition("/")
+        if any(row["Type"] == protocol and row.get(PORT_FIELDS[key], -1) in ports.range_of(numbers) for row in rows):
+            return True
+    return not selection
 
 
 def for_prune(filters: Filters, names: Names) -> list[Filters]:

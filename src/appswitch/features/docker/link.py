@@ -6,7 +6,8 @@ Both send messages of `control.wire`. The runner's are:
     close    {address, port}; no part has that port any more, or no container that gateway
     done     {unusable}; answers `state`, with those gateways that are no addresses of this machine
 The proxy's are:
-    state    {containers, gateways}; the running containers, and the gateways at which they call the copy's parts
+    state    {containers, gateways, clients}; the running containers, the gateways at which they call the copy's parts,
+             and the IDs of the containers that mount the copy's socket
     warning  {part, text}
 """
 

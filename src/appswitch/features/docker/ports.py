@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ipaddress
 import json
+import re
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from typing import NamedTuple
@@ -39,6 +40,18 @@ def is_tcp(inner: str) -> bool:
     return inner.partition("/")[2].lower() in ("", "tcp")
 
 
+def with_protocol(inner: str) -> str:
+    """Return a container's port as the engine lists it, such as `80/tcp` for `80`."""
+    number, _, protocol = inner.partition("/")
+    return f"{number}/{protocol.lower() or 'tcp'}"
+
+
+def range_of(text: str) -> range:
+    """Return the ports that `80` or `8000-8010` names. Any other text names none."""
+    found = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", text)
+    return range(int(found[1]), min(int(found[2] or found[1]) + 1, 65536)) if found else range(0)
+
+
 def split_moved(bindings: Bindings, *, is_separate: bool, opened: Collection[int]) -> tuple[Bindings, Bindings]:
     """Return the bindings for the engine, and the requested ones that were moved. Raises DockerError.
 
@@ -55,9 +68,8 @@ def split_moved(bindings: Bindings, *, is_separate: bool, opened: Collection[int
                 raise DockerError(
                     f"{address} is an address of the machine, which all copies would share: publish {inner} without it"
                 )
-        inner_key = f"{inner.partition('/')[0]}/tcp"
         del real[inner]
-        real[inner_key], moved[inner_key] = [dict(_CHOSEN_BY_ENGINE)], wanted
+        real[with_protocol(inner)], moved[with_protocol(inner)] = [dict(_CHOSEN_BY_ENGINE)], wanted
     return real, moved
 
 
@@ -95,8 +107,7 @@ def shown_bindings(wanted: list[Document], real_port: int) -> list[tuple[str, in
 
 def _number(binding: Document) -> int:
     """Return a binding's port, the first of its range, or 0 if the engine is to choose one."""
-    text = str(binding.get("HostPort") or "").partition("-")[0]
-    return int(text) if text.isascii() and text.isdigit() and int(text[:6]) < 65536 else 0
+    return next(iter(range_of(str(binding.get("HostPort") or ""))), 0)
 
 
 def _place(binding: Document, port: int) -> Place:

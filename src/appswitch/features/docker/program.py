@@ -60,8 +60,11 @@ class _Runner:
         self._sending = threading.Lock()
         self._answers = queue.SimpleQueue[list[str]]()
 
-    def report(self, containers: Sequence[RunningContainer], gateways: Collection[str]) -> Collection[str]:
-        self._send(op="state", containers=[each._asdict() for each in containers], gateways=sorted(gateways))
+    def report(
+        self, containers: Sequence[RunningContainer], gateways: Collection[str], clients: Sequence[str]
+    ) -> Collection[str]:
+        rows = [each._asdict() for each in containers]
+        self._send(op="state", containers=rows, gateways=sorted(gateways), clients=clients)
         return self._answers.get()
 
     def warn(self, part: str, text: str) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import socket
+import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 
@@ -13,7 +14,7 @@ from appswitch.features.docker import endpoints, filters, replies
 from appswitch.features.docker.creation import SHARED_IMAGES, Creation
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.engine import DockerEngine, EngineReply
-from appswitch.features.docker.exchange import Exchange
+from appswitch.features.docker.exchange import JSON_HEADERS, Exchange
 from appswitch.features.docker.names import (
     BUILT_IN_NETWORKS,
     CONTAINERS,
@@ -27,7 +28,7 @@ from appswitch.features.docker.names import (
     owner_of,
 )
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
-from appswitch.features.docker.tracker import Tracker
+from appswitch.features.docker.tracker import RecentStart, Tracker
 
 #: The engine's words for a missing object, which some clients look for.
 _NOT_FOUND = {CONTAINERS: "No such container: {}", VOLUMES: "get {}: no such volume", NETWORKS: "network {} not found"}
@@ -72,13 +73,16 @@ class _Request:
     def handle(self, method: str, target: str) -> None:
         call = ApiCall.parse(method, target)
         action, reference = endpoints.find(call)
+        if action is ProxyAction.WAIT and (start := self._proxy.tracker.recent_start(reference)):
+            self._wait(call, start)
+            return
         found: Document = {}
         if reference:
             found = self._require(call.kind, reference)
             call = call.with_object(found.get("Id") or found["Name"])
             target = call.target
         match action:
-            case ProxyAction.PASS:
+            case ProxyAction.PASS | ProxyAction.WAIT:
                 self._relay(target)
             case ProxyAction.LIST:
                 self._list(call)
@@ -94,6 +98,8 @@ class _Request:
             case ProxyAction.USE:
                 self._proxy.tracker.use([found], self._part)
                 self._relay(target)
+            case ProxyAction.STATISTICS:
+                self._stream(call, lambda sample: replies.show_statistics(sample, self._names))
             case ProxyAction.RENAME:
                 self._relay(call.with_parameter("name", self._names.real(call.get("name"))).target)
             case ProxyAction.CONNECT:
@@ -133,6 +139,9 @@ class _Request:
     def real_path(self, path: str) -> str:
         return os.path.realpath(path)
 
+    def choose_port(self, candidates: range) -> int:
+        return self._proxy.tracker.choose_port(candidates)
+
     def _require(self, kind: str, reference: str) -> Document:
         if (found := self.find(kind, reference)) is None:
             raise DockerError(_NOT_FOUND[kind].format(reference), 404)
@@ -151,6 +160,8 @@ class _Request:
         kind, names = call.kind, self._names
         given = filters.parse(call.get("filters"))
         patterns = given.pop("name", [])
+        has_moved_ports = kind == CONTAINERS and "publish" in given  # the engine would compare its own numbers
+        by_port = {key: given.pop(key) for key in given.keys() & filters.PORT_FIELDS if has_moved_ports}
         real = filters.with_real_project(given, names)
         for key in real.keys() & _FILTERED_KINDS if kind == CONTAINERS else ():
             real[key] = [name_of(self.find(_FILTERED_KINDS[key], each) or {"Name": each}) for each in real[key]]
@@ -166,6 +177,7 @@ class _Request:
             self._proxy.tracker.use(rows, self._part, is_listing=True)
         rows = [replies.show(kind, row, names) for row in rows]
         rows = [row for row in rows if filters.matches_name(patterns, [name_of(row), *(row.get("Names") or ())])]
+        rows = [row for row in rows if filters.matches_ports(by_port, row.get("Ports") or ())]
         self._exchange.reply(reply, document | {"Volumes": rows} if kind == VOLUMES else rows[: limit or None])
 
     def _create(self, call: ApiCall) -> None:
@@ -232,11 +244,31 @@ class _Request:
 
     def _events(self, call: ApiCall) -> None:
         real = filters.for_events(filters.parse(call.get("filters")), self._names)
-        with self._engine.open(call.with_parameter("filters", filters.encode(real))) as stream:
+        call = call.with_parameter("filters", filters.encode(real))
+        self._stream(call, lambda event: replies.show_event(event, self._names))
+
+    def _wait(self, call: ApiCall, start: RecentStart) -> None:
+        """Wait for a container that removes itself. If it has done so during our delay, its event has the exit code."""
+        try:
+            self._stream(call.with_object(start.id), lambda result: result)
+        except DockerError as error:
+            if error.status != 404:
+                raise
+            selection = filters.encode({"container": [start.id], "event": ["die"]})
+            query = (("since", str(int(start.time))), ("until", f"{time.time():.6f}"), ("filters", selection))
+            with self._engine.open(ApiCall("GET", "", ("events",), query)) as stream:
+                events = list(stream.documents()) if stream.status == 200 else []
+            if not events:
+                raise
+            result = {"StatusCode": int(events[-1]["Actor"]["Attributes"]["exitCode"])}
+            self._exchange.reply(EngineReply(200, JSON_HEADERS, b""), result)
+
+    def _stream(self, call: ApiCall, show: Callable[[Document], Document | None]) -> None:
+        """Send the objects of the engine's reply as they arrive, except those for which `show` returns None."""
+        with self._engine.open(call) as stream:
             if stream.status != 200:
                 stream.whole().json()
-            shown = (replies.show_event(event, self._names) for event in stream.documents())
-            self._exchange.stream(stream.headers, filter(None, shown), stream.sock)
+            self._exchange.stream(stream.headers, filter(None, map(show, stream.documents())), stream.sock)
 
 
 @contextmanager

@@ -51,8 +51,15 @@ def show_event(event: Document, names: Names) -> Document | None:
             _change(actor, "ID", names.shown)
         case "container" | "network" | "volume":
             return None
-    _change(actor.get("Attributes") or {}, "name", names.shown)
+    for key in ("name", "oldName"):
+        _change(actor.get("Attributes") or {}, key, names.shown)
     return event
+
+
+def show_statistics(sample: Document, names: Names) -> Document:
+    """Rewrite and return one sample of `docker stats`."""
+    _change(sample, "name", names.shown)
+    return sample
 
 
 def show_usage(usage: Document, names: Names) -> None:
@@ -102,10 +109,12 @@ def _show_container(container: Document, names: Names) -> None:
     settings = container.get("NetworkSettings") or {}
     if networks := settings.get("Networks"):
         settings["Networks"] = {names.shown(name): endpoint for name, endpoint in networks.items()}
-        for endpoint in networks.values():
+        for network, endpoint in settings["Networks"].items():
             _change(endpoint, "Links", shown_link)
-            if endpoint.get("DNSNames"):
-                endpoint["DNSNames"] = list(dict.fromkeys(map(names.shown, endpoint["DNSNames"])))
+            for key in ("Aliases", "DNSNames") if names.is_separate else ():
+                if listed := list(dict.fromkeys(map(names.shown, endpoint.get(key) or ()))):
+                    added = {f"{name}.{network}" for name in listed}
+                    endpoint[key] = [name for name in listed if name not in added]
 
 
 def _show_ports(container: Document) -> None:

@@ -12,6 +12,7 @@ from appswitch.control.errors import SwitchError
 
 #: A JSON object of Docker's API.
 Document = dict[str, Any]
+DEFAULT_SOCKET = "/var/run/docker.sock"
 #: The end of the path of every copy's socket.
 SOCKET_SUFFIX = ".copy.sock"
 #: These variables would lead a client past the copy's socket, or make it speak TLS there.

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
-from typing import NoReturn, Protocol
+from typing import NamedTuple, NoReturn, Protocol
 
 from appswitch.features.docker import filters, ports, usage
 from appswitch.features.docker.endpoints import ApiCall
@@ -27,11 +28,22 @@ from appswitch.features.docker.settings import DockerError, DockerSettings, Docu
 
 #: Seconds between two attempts to reach an engine that is down, and until one counts as down.
 _RETRY_DELAY, _ENGINE_TIMEOUT = 0.5, 60.0
+#: Seconds for which a start counts as recent. Some clients ask for the exit code only after the start's reply.
+_RECENT = 10.0
 _EVENTS = {"type": ["container", "network"], "event": ["start", "die", "destroy", "rename", "connect", "disconnect"]}
 
 
+class RecentStart(NamedTuple):
+    """The start of a container that the engine removes when it exits. `time` is in seconds since the epoch."""
+
+    id: str
+    time: float
+
+
 class RunnerLink(Protocol):
-    def report(self, containers: Sequence[RunningContainer], gateways: Collection[str]) -> Collection[str]:
+    def report(
+        self, containers: Sequence[RunningContainer], gateways: Collection[str], clients: Sequence[str]
+    ) -> Collection[str]:
         """Tell the runner the state, and wait until it has acted. Return the gateways that the machine lacks."""
 
     def warn(self, part: str, text: str) -> None: ...
@@ -55,6 +67,10 @@ class Tracker:
         #: The IDs of the containers that are being started, once for each request.
         self._starting: list[str] = []
         self._unusable_gateways: Collection[str] = ()
+        #: Each start with the monotonic time at which it was answered.
+        self._recent_starts: list[tuple[RecentStart, float]] = []
+        #: How often each port was chosen from a range.
+        self._choices = Counter[int]()
 
     def follow(self) -> NoReturn:
         """Update after each event of the engine. While that is down, no port leads to the machine."""
@@ -90,6 +106,7 @@ class Tracker:
     def start(self, container: Document, part: str, request: Callable[[], EngineReply]) -> EngineReply:
         """Start an inspected container by calling `request`, and open its ports. Raises DockerError."""
         key = container["Id"]
+        start = RecentStart(key, time.time())
         self.use([container], part)
         try:
             with self._lock:
@@ -104,6 +121,25 @@ class Tracker:
             with self._lock:
                 self._starting.remove(key)
                 self._update()
+                if container["HostConfig"].get("AutoRemove"):
+                    now = time.monotonic()
+                    kept = [each for each in self._recent_starts if now - each[1] < _RECENT]
+                    self._recent_starts = [(start, now), *kept]
+
+    def recent_start(self, reference: str) -> RecentStart | None:
+        """Return the recent start of the container with this ID, if the engine removes that when it exits."""
+        recent = (start for start, answered_at in self._recent_starts if time.monotonic() - answered_at < _RECENT)
+        return next((start for start in recent if start.id == reference), None)
+
+    def choose_port(self, candidates: range) -> int:
+        """Return a port for a new container, if possible one that is free, and that no other has asked for."""
+        with self._lock:
+            taken = {place.port for each in self._containers.values() for place in ports.requested_places(each)}
+            # The count separates the containers that are being created at once, as the replicas of a service are.
+            ranked = sorted(candidates, key=lambda port: (port in taken, self._choices[port]))
+            chosen = next((port for port in ranked if self._forwarding.is_free(ports.Place("", port))), ranked[0])
+            self._choices[chosen] += 1
+            return chosen
 
     def admits(self, gateway: str, peer: str) -> bool:
         """Return whether a client at a gateway is one of the copy's containers, as the engine says right now."""
@@ -181,7 +217,9 @@ class Tracker:
             rows.append(RunningContainer(key, name, container["State"]["Pid"], part, sorted(set(pairs))))
             self._warn_of_calls(container, name, part, has_ports=bool(targets))
         calling = (each for key, each in self._containers.items() if key in running or key in self._starting)
-        self._unusable_gateways = self._runner.report(rows, {_gateway_of(each)[1] for each in calling} - {""})
+        gateways = {_gateway_of(each)[1] for each in calling} - {""}
+        clients = [key for key, each in self._containers.items() if _mounts(each, self._settings.socket)]
+        self._unusable_gateways = self._runner.report(rows, gateways, clients)
 
     def _warn_of_calls(self, container: Document, name: str, part: str, *, has_ports: bool) -> None:
         """Name what a container reaches on the machine, although it may mean its copy."""
@@ -191,6 +229,10 @@ class Tracker:
         elif _gateway_of(container)[1] and has_ports and self._names.is_separate:
             text = "at host-gateway, containers reach this copy's parts, but not the ports of its other containers"
             self._runner.warn(part, f"{text}: those numbers lead to the machine, so use the containers' names")
+
+
+def _mounts(container: Document, path: str) -> bool:
+    return any(mount.get("Source") == path for mount in container.get("Mounts") or ())
 
 
 def _gateway_of(container: Document) -> tuple[str, str]:

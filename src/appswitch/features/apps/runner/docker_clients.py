@@ -1,9 +1,13 @@
-"""Decides who may use a copy's Docker socket: its user, but no sandbox, and no allow list of another copy."""
+"""Decides who may use a copy's Docker socket: its user, but no sandbox, and no allow list of another copy.
+
+Root may use it too in a container that the copy has created with that socket mounted.
+"""
 
 from __future__ import annotations
 
 import os
 import socket
+from collections.abc import Sequence
 from contextlib import suppress
 
 from appswitch.control import wire
@@ -12,7 +16,7 @@ from appswitch.control.paths import RunDir
 from appswitch.features.apps import access, readiness
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.isolation import namespace
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import procfs, program_processes
 
 #: Beyond this number of namespaces, the switch is asked again about the oldest.
 _MAX_REMEMBERED = 1024
@@ -26,10 +30,14 @@ class DockerClients:
         self._digest = copy_digest
         #: The label of each admitted program, by its namespace's cookie, which is never reused, and its number.
         self._admitted = BoundedDict[tuple[int, int], str](_MAX_REMEMBERED)
+        #: The IDs of the copy's containers that mount its socket.
+        self.containers: Sequence[str] = ()
 
     def admit(self, connection: socket.socket) -> str | None:
         """Return the label of a client in the copy, "" for any other that is admitted, or None. Raises OSError."""
         pid, uid = wire.peer_credentials(connection)
+        if uid == 0 and any(procfs.is_in_group(pid, container) for container in self.containers):
+            return ""
         if uid != os.geteuid():
             return None
         process = program_processes.find(pid)

@@ -169,6 +169,8 @@ class DockerProxy:
         path = self._settings.socket
         os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
         with suppress(FileNotFoundError):
+            if os.path.isdir(path):  # the engine has started a container that mounts the socket, while that was missing
+                os.rmdir(path)
             os.unlink(path)
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(path)
@@ -224,7 +226,8 @@ class DockerProxy:
             return
         while received := self._reader.take():
             match received[0]:
-                case {"op": "state", "containers": rows, "gateways": gateways}:
+                case {"op": "state", "containers": rows, "gateways": gateways, "clients": clients}:
+                    self._clients.containers = clients
                     self._on_state([RunningContainer.from_json(row) for row in rows], gateways)
                 case {"op": "warning", "part": key, "text": text}:
                     self._warn(text, key)
