@@ -33,6 +33,7 @@ HEADINGS = {
     "multihost.detection": "## Failure detection",
     "multihost.fleet": "## A large cluster",
     "features.containers": "## Docker",
+    "features.app_docker": "## A copy's published ports",
     "features.kubernetes": "## Kubernetes",
 }
 DATE = "2000-01-02"
