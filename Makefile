@@ -60,8 +60,7 @@ Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow, test-no-core, test-extended and test-tools (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker | test-new-podman | test-app-docker   Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
-           make suites-projects | test-agents        Run the tests of libuv, Node and Twisted; real coding agents (root)
-           make test-starter        Run a starter project from npm in two worktrees, each with its browser window (root)
+           make suites-projects | test-agents | test-starter   Run the tests of libuv, Node and Twisted; coding agents; an npm starter (root)
            make soak | reloads | fuzz | fuzz-traps   Kill processes and reload servers under load; fuzz the input
            make kernels | pythons | oldest | test-settings   Try other kernels, interpreters, libraries and settings
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
