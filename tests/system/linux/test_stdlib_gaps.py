@@ -37,7 +37,7 @@ ALWAYS_PRESENT = {
         readlink rename replace rmdir scandir sched_getaffinity sched_getscheduler sched_yield set_blocking
         set_inheritable seteuid setgroups setpriority setresgid setresuid setsid splice stat stat_result statvfs
         strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink urandom utime waitid waitpid
-        waitstatus_to_exitcode write writev readv preadv major
+        waitstatus_to_exitcode write writev readv preadv major EFD_SEMAPHORE
     """,
     "resource": (
         "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_MEMLOCK RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit"
