@@ -18,6 +18,8 @@ from system.ping.using import ALL_GROUPS, GROUP_RANGE, as_ipv6, await_result, de
 __all__ = ["pair"]
 pytestmark = pytest.mark.slow
 
+FIRST_WITH_PING = "0.8.0"
+
 
 @pytest.mark.also_secure
 def test_a_name_on_another_host_replies_while_that_host_answers(pair, pinger_on):
@@ -103,7 +105,31 @@ def test_no_request_bypasses_a_gateway(appswitch_command, pinger_on):
 
 
 @pytest.mark.security
-@pytest.mark.parametrize("version", released.as_parameters(needs.RELEASES))
+@pytest.mark.parametrize("version", [version for version in needs.RELEASES if version >= FIRST_WITH_PING])
+def test_a_released_host_with_ping_answers_before_and_after_its_upgrade(appswitch_command, public, pinger_on, version):
+    with closing(Hosts(2, appswitch_command)) as cluster:
+        old, new = cluster
+        released.use(old, released.Versions(appswitch_command, public, version).released)
+        old.up("--node-interface", "eth0")
+        new.up("--join", old.token())
+        idle = pinger_on(old, "idle", tags=["group=shop"])
+        member, guest = (pinger_on(new, group, tags=[f"group={group}"]) for group in ("shop", "guests"))
+
+        def check() -> None:
+            await_result(member, "ping('idle', seconds=1)")
+            await_result(idle, "ping('shop', seconds=1)")
+            assert guest("ping('idle')") == "filtered"
+
+        check()
+        released.use(old, appswitch_command)
+        old.cli("up", "--upgrade")
+        check()
+        for actor in (idle, member, guest):
+            actor.close()
+
+
+@pytest.mark.security
+@pytest.mark.parametrize("version", released.as_parameters(each for each in needs.RELEASES if each < FIRST_WITH_PING))
 def test_a_released_host_answers_for_its_listeners_and_can_be_upgraded(appswitch_command, public, pinger_on, version):
     with closing(Hosts(2, appswitch_command)) as cluster:
         old, new = cluster
