@@ -1,10 +1,13 @@
 """Chromium without a window."""
 
 import os
+import socket
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from selenium import webdriver
+from selenium.common.exceptions import WebDriverException
 from selenium.webdriver.common.by import By
 
 from support.modes import MYSELF, Person
@@ -86,12 +89,19 @@ class AttachedBrowser(Browser):
         file = profile / "DevToolsActivePort"
         port, *_ = wait_until(lambda: file.exists() and file.read_text().split(), lambda: f"a port in {file}")
         options = webdriver.ChromeOptions()
+        self._debugger = ("127.0.0.1", int(port))
         options.debugger_address = f"127.0.0.1:{port}"
         self._connect(options, profile, person)
 
     def close(self) -> None:
         """End the browser too, which the driver would leave running."""
         try:
-            self.driver.execute_cdp_cmd("Browser.close", {})
+            with suppress(WebDriverException):  # it may exit before it has answered
+                self.driver.execute_cdp_cmd("Browser.close", {})
+            wait_until(self._has_exited, lambda: "the browser to exit")
         finally:
             super().close()
+
+    def _has_exited(self) -> bool:
+        with socket.socket() as probe:
+            return probe.connect_ex(self._debugger) != 0
