@@ -167,7 +167,17 @@ def test_a_socket_that_another_host_has_refused_connects_locally_by_tcp(lab, act
 
 def test_a_fork_during_the_connect_leaves_both_processes_a_working_socket(lab, actor_on):
     port, client = lab.service("working"), actor_on(lab.near)
-    client(f"sock, _ = begin_call({VIP!r}, {port}); events(sock)")
+
+    def is_still_connecting():
+        """Begin a connect. On a busy machine, it may complete within connect(), which leaves nothing to copy."""
+        client(f"sock, _ = begin_call({VIP!r}, {port}); is_writable = bool(select.select([], [sock], [], 0)[1])")
+        if client("is_writable"):
+            client("sock.close()")
+            return False
+        return True
+
+    wait_until(is_still_connecting, lambda: "a connect that outlasts its call")
+    client("events(sock)")
     client("in_child(lambda: pending_error(sock))")
     client("sock.settimeout(TIMEOUT); sock.sendall(b'GET / HTTP/1.0')")
     assert "served" in client("read_all(sock)")
