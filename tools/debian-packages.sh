@@ -37,6 +37,7 @@ gcc             gcc
 libc6-dev       -
 python3-dev     -
 musl-tools      musl-gcc
+libc-ares-dev   -
 strace          strace
 tcpdump         tcpdump
 nmap            nmap

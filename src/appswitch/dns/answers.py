@@ -16,7 +16,7 @@ from __future__ import annotations
 import ipaddress
 import math
 import struct
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -32,6 +32,8 @@ _PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
 TTL = 5  # seconds; names move, so neither positive nor negative answers may be cached for long
 #: Local answers cross no network, so they may be as large as a UDP datagram, if the client accepts that.
 _MAX_UDP_SIZE = 65507
+#: A name with this label in front resolves as it does without. It is the target of the CNAMEs in `search_end.py`.
+SAME_NAME_LABEL = b"_same"
 BADVERS = 16  # RFC 6891, 9: an extended response code, whose upper bits go in the OPT record
 
 Labels = tuple[bytes, ...]
@@ -154,26 +156,6 @@ def decide(
     return Forward() if answer is None else Reply(_build(parsed, answer, over_tcp))
 
 
-def end_search(
-    query: bytes, search: Sequence[str], addresses: Callable[[str], list[str] | None], *, over_tcp: bool
-) -> bytes | None:
-    """Return an empty answer if a well-formed query may continue the search for a name that must not lead outside.
-
-    A resolver that finds no AAAA record for `web` goes on to `web.corp.example`, and its client uses that address if
-    the other fails. So the family that such a name lacks is empty below the `search` domains too. A query for the
-    family that it has cannot come from a search, and means the outside name. `addresses` knows only such names.
-    """
-    parsed = dns.parse_query(query)
-    if parsed.qtype not in (dns.A, dns.AAAA) or (name := _dotted_name(parsed.labels)) is None:
-        return None
-    for domain in search:
-        short_name = name.removesuffix(f".{domain.lower().rstrip('.')}")
-        records = _address_records(addresses(short_name) or ()) if short_name != name else []
-        if records and all(kind != parsed.qtype for kind, _ in records):
-            return _build(parsed, _LocalAnswer(dns.NOERROR, (), parsed.labels), over_tcp)
-    return None
-
-
 def with_addresses(query: bytes, addresses: list[str], *, over_tcp: bool) -> bytes:
     """Return the answer to a well-formed query, for a name that has only these addresses."""
     parsed = dns.parse_query(query)
@@ -210,6 +192,8 @@ def _look_up(query: dns.Query, directory: NameDirectory, domain: str, virtual: N
     if query.qclass not in (dns.IN, dns.ANY) or not query.labels:
         return None
     labels = query.labels
+    if len(labels) > 1 and labels[0].lower() == SAME_NAME_LABEL:
+        labels = labels[1:]
     if labels[-1].lower() == b"localhost":
         return _existing_name(query, _address_records(["127.0.0.1", "::1"]), labels[-1:])
     if labels[-1].lower() == b"arpa" and (reverse := _look_up_reverse(query, directory, domain, virtual)):

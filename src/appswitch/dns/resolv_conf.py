@@ -7,6 +7,7 @@ import os
 import re
 import socket
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
@@ -14,6 +15,7 @@ from typing import Any
 from appswitch.launch import host_files, nsswitch
 from appswitch.linux import libc
 from appswitch.linux.sockets.sockopt import DNS_PORT
+from appswitch.model.identity import DOMAIN
 
 HOST_PATH = "/etc/resolv.conf"
 #: systemd-resolved names its own DNS server and its search domains here.
@@ -22,8 +24,11 @@ RESOLVED_PATH = "/run/systemd/resolve/stub-resolv.conf"
 _RESOLVED_ADDRESS, _RESOLVED_SOCKET = b"127.0.0.53", b": 3500007F:0035 "
 #: Seconds for which the choice between the two files is kept.
 _CHOICE_LIFETIME = 2.0
+#: The search domain between ours and the host's (`search_end.py`). No label of a program's name begins with `_`.
+MARKER_DOMAIN = f"_search.{DOMAIN}"
 MAX_SERVERS = 3  # MAXNS of <resolv.h>
 MAX_TIMEOUT = 30  # RES_MAXRETRANS
+_MAX_SEARCH_LINE = 254  # musl ignores a longer line
 
 Server = tuple[int, tuple[Any, ...]]
 """An address family and a socket address of that family."""
@@ -107,13 +112,26 @@ def search_domains(host: ResolvConf, hostname: str) -> list[str]:
     return [name for name in ((hostname_domain,) if host.search is None else host.search) if name]
 
 
+def outside_domains(search: Sequence[str]) -> list[str]:
+    """Return the domains of a search list that may lead to a stranger, in lower case and without a final dot."""
+    domains = dict.fromkeys(domain.lower().rstrip(".") for domain in search)
+    return [domain for domain in domains if domain not in ("", DOMAIN, MARKER_DOMAIN)]
+
+
 def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> str:
     """Return the resolv.conf for programs: our name server, our domain before the host's, and the host's options.
 
     The domain of `hostname` is listed explicitly if it applies, because our `search` line disables that default.
     """
-    domains = " ".join(dict.fromkeys([domain, *search_domains(host, hostname)]))
-    return "\n".join([f"nameserver {nameserver}", f"search {domains}", *host.options]) + "\n"
+    outside = search_domains(host, hostname)
+    search = _search_line([domain, MARKER_DOMAIN, *outside])
+    if not outside_domains(outside) or len(search) > _MAX_SEARCH_LINE:
+        search = _search_line([domain, *outside])
+    return "\n".join([f"nameserver {nameserver}", search, *host.options]) + "\n"
+
+
+def _search_line(domains: list[str]) -> str:
+    return " ".join(["search", *dict.fromkeys(domains)])
 
 
 def effective_path() -> str:

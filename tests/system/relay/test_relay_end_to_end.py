@@ -136,11 +136,17 @@ def test_one_port_and_id_in_two_programs_at_once(web: Any, relay: Any, any_inhab
 
 def test_the_hosts_resolver_file_is_followed(web: Any, relay: Any) -> None:
     seen = relay.run_dir / "resolv.conf"
-    assert seen.read_text().split("\n")[:2] == ["nameserver 100.64.0.53", "search appswitch example.com"]
+    assert seen.read_text().split("\n")[:2] == [
+        "nameserver 100.64.0.53",
+        "search appswitch _search.appswitch example.com",
+    ]
     inode = seen.stat().st_ino
     relay.host_file.write_text("nameserver 192.0.2.9\nsearch a.example b.example\noptions ndots:2\n")
     exchange(web.socket(), "192.0.2.1", "www.test")
-    assert seen.read_text().split("\n")[1:3] == ["search appswitch a.example b.example", "options ndots:2"]
+    assert seen.read_text().split("\n")[1:3] == [
+        "search appswitch _search.appswitch a.example b.example",
+        "options ndots:2",
+    ]
     assert seen.stat().st_ino == inode
     relay.host_file.write_text("search example.com\n")
     exchange(web.socket(), "192.0.2.1", "www.test")  # and the relay has seen that

@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from appswitch.dns import message as m
-from appswitch.dns.answers import Decision, Forward, Ignore, Reply, WithExpectedNames, decide, end_search
+from appswitch.dns.answers import Decision, Forward, Ignore, Reply, WithExpectedNames, decide
 
 WEB = ["100.64.1.2", "fd00::2"]
 
@@ -179,18 +179,6 @@ def test_a_zones_apex(zone: str) -> None:
         assert (str(record.rname), record.rtype) == (zone + ".", dnslib.QTYPE.reverse[qtype])
     assert reply(query("web.appswitch", "SOA")).rr == []
     assert [record.rtype for record in reply(query("appswitch", "ANY")).rr] == [dnslib.QTYPE.SOA, dnslib.QTYPE.NS]
-
-
-def test_a_search_ends_only_for_the_family_that_a_name_lacks() -> None:
-    def end(name: str, qtype: str) -> bytes | None:
-        return end_search(query(name, qtype), ["other.test", "Corp.test."], NAMES.addresses, over_tcp=False)
-
-    for name, qtype in (("DB.corp.test", "AAAA"), ("a.b.other.test", "AAAA"), ("six.corp.test", "A")):
-        answer = dnslib.DNSRecord.parse(end(name, qtype))
-        assert (answer.header.rcode, answer.rr, len(answer.auth)) == (0, [], 1)
-    assert end("db.corp.test", "A") is end("db.corp.test", "MX") is None
-    for name in ("web.corp.test", "nobody.corp.test", "db.elsewhere.test", "db.x.corp.test", "corp.test"):
-        assert end(name, "AAAA") is None
 
 
 def test_an_awaited_name_resolves_before_it_is_claimed() -> None:

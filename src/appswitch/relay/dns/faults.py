@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 
 from appswitch.dns import message as dns
 from appswitch.dns.forward import Stats
+from appswitch.dns.resolv_conf import MARKER_DOMAIN
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model import faults
 from appswitch.model.faults import InjectedFault
@@ -77,7 +78,7 @@ class LookupFaults:
         target = asker.aliases.get(typed, typed)
         programs = [match.name for match in names.matches(self._table, target, asker.identity, asker.container)]
         is_internal = bool(programs) or asker.has_engine_names
-        outside_name = asker.outside_aliases.get(typed) or name.removesuffix(f".{DOMAIN}")
+        outside_name = asker.outside_aliases.get(typed) or (typed if name.endswith(f".{DOMAIN}") else name)
         if not is_internal and self._filter.denial(asker, outside_name) is not None:
             return None
         meant = {name, typed, target, *programs}
@@ -98,7 +99,7 @@ class LookupFaults:
         return FaultedLookup([each.id for each in matching], fault)
 
     def _without_search_domain(self, name: str) -> str:
-        for domain in (DOMAIN, *self._resolver_file.search_domains()):
+        for domain in (MARKER_DOMAIN, DOMAIN, *self._resolver_file.search_domains()):
             if name.endswith(suffix := f".{domain.lower().rstrip('.')}"):
                 return name.removesuffix(suffix)
         return name

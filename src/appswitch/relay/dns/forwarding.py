@@ -90,7 +90,7 @@ class Forwarding:
         """Wrap the query's `deliver`, so that a server's answer is recorded, and stored for reuse if it qualifies."""
         asker = query.asker
         record = self._recording.watch(asker, query.message, query.deliver)
-        if asker is None or query.over_tcp or asker.proxies.used is not None:
+        if asker is None or query.over_tcp or not query.may_be_reused or asker.proxies.used is not None:
             return record
         # Each unlisted name is audited, and the server that may answer for a container's list is chosen each time.
         if asker.restriction is not None and (not asker.enforces_allow_list or asker.container is not None):

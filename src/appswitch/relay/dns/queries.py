@@ -12,13 +12,12 @@ from typing import TYPE_CHECKING
 
 from appswitch.dns import aliases
 from appswitch.dns import message as dns
-from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, end_search, with_addresses
+from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, with_addresses
 from appswitch.dns.forward import Stats
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import unpack
 from appswitch.model.apps import url_names
-from appswitch.model.instance_address import listed_name
 from appswitch.model.options import links
 from appswitch.model.stand_ins import REVERSE_ZONE
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -31,8 +30,9 @@ from appswitch.relay.dns.recent_answers import FROM_TABLE, RecentAnswers
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.dns.resolvers import Resolvers
+from appswitch.relay.dns.search_steps import SearchSteps
 from appswitch.relay.dns.stand_ins import StandIns
-from appswitch.relay.dns.views import NameViews, reserved_addresses
+from appswitch.relay.dns.views import NameViews
 from appswitch.relay.program import RelayProgram
 from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.store import Table
@@ -87,14 +87,16 @@ class DnsQueries:
             resolver_file.extend_timeout,
         )
         parts = DnsParts(table, stats, self.views, dns_filter, self._upstream)
+        search = SearchSteps(timers.now, self.views, resolver_file, stats)
         self._steps: list[Step] = [
             self._drop_non_queries,
             self._hints.note,  # it takes no query
             self._inject_fault,
+            search.add_cname,  # it takes no query
+            search.end_search,
             self._follow_outside_link,
             *container_steps(parts),  # containers: the engine's DNS server may know a name of the table too
             self._answer_from_table,
-            self._end_search_for_reserved_name,
             self._deny_reverse_of_stand_in,
             self._deny_filtered_name,
             self._fail_until_attached,
@@ -218,35 +220,18 @@ class DnsQueries:
             return None
         answer = query.from_table.message
 
-        def reply() -> bytes:
+        def reply() -> bytes | None:
             self._stats.add("dns_answered")
             if query.asker is not None and not dns.rcode(answer) and query.name.endswith(url_names.SUFFIX):
                 self._grants.grant_url_host(query.asker.grantee, query.name)
             query.deliver(answer)
             self.recording.record_table_answer(query.asker, query.message, answer)
+            if not query.may_be_reused:
+                return None
             if query.asker is not None:
                 key = query.asker.id, query.server, query.message
                 self.recent.store.put(*key, answer, (0.0, math.inf), FROM_TABLE, over_tcp=query.over_tcp)
             return answer
-
-        return reply
-
-    def _end_search_for_reserved_name(self, query: ProgramQuery) -> Action | None:
-        """Give an empty answer if the query would lead from a reserved name to a search domain of the host."""
-        asker = query.asker
-        if not (search := self.resolver_file.search):
-            return None
-
-        def addresses(name: str) -> list[str] | None:
-            name = listed_name(name) or name
-            return reserved_addresses(self._table, asker, asker.aliases.get(name, name) if asker else name)
-
-        if (answer := end_search(query.message, search, addresses, over_tcp=query.over_tcp)) is None:
-            return None
-
-        def reply() -> None:
-            self._stats.add("dns_answered")
-            query.deliver(answer)
 
         return reply
 

@@ -31,6 +31,8 @@ class ProgramQuery:
     deliver: Deliver
     #: What the service table says to the query, as the asker sees it.
     from_table: Decision
+    #: False if the asker's next such query must pass the steps again.
+    may_be_reused: bool = True
 
     @property
     def name(self) -> str:
@@ -40,8 +42,8 @@ class ProgramQuery:
 
 #: Delivers a query's answer, now or later. It returns the answer if that depends only on the asker and the table.
 Action = Callable[[], bytes | None]
-#: Returns what to do with a query, or None to pass it to the next step. A step only reads, and its action delivers, so
-#: a step that fails leaves the query unanswered.
+#: Returns what to do with a query, or None to pass it to the next step. A step changes at most the query, and its
+#: action delivers, so a step that fails leaves the query unanswered.
 Step = Callable[[ProgramQuery], Action | None]
 
 

@@ -106,7 +106,7 @@ class _WithReservedNames:
     asker: RelayProgram | None
 
     def addresses(self, name: str) -> list[str] | None:
-        return self.known.addresses(name) or reserved_addresses(self.table, self.asker, name)
+        return self.known.addresses(name) or _reserved_addresses(self.table, self.asker, name)
 
     def names(self, address: str) -> list[str]:
         if known := self.known.names(address):
@@ -115,24 +115,24 @@ class _WithReservedNames:
         if not isinstance(reserved, Hold):
             return [reserved.name] if reserved is not None and reserved.name else []
         name = reserved.claim.name
-        return [name] if name and reserved_addresses(self.table, self.asker, name) else []
+        return [name] if name and _reserved_addresses(self.table, self.asker, name) else []
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
         if self.known.serves(name, protocol, port):
             return True
-        return reserved_addresses(self.table, self.asker, name) is not None and self.known.addresses(name) is None
+        return _reserved_addresses(self.table, self.asker, name) is not None and self.known.addresses(name) is None
 
     def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
         if listed := self.known.instances(name, service):
             return listed
         if service is not None and not self.serves(name, *service):
             return {}
-        # After an empty answer, a resolver would go on to the host's search domains.
-        reserved = reserved_addresses(self.table, self.asker, name)
+        # A client gets `Connection refused` at this address, as it would at that of a server that is down.
+        reserved = _reserved_addresses(self.table, self.asker, name)
         return {name: reserved[0]} if reserved else {}
 
 
-def reserved_addresses(table: Table, asker: RelayProgram | None, name: str) -> list[str] | None:
+def _reserved_addresses(table: Table, asker: RelayProgram | None, name: str) -> list[str] | None:
     """Return the address of a name that another host of a secure cluster has or had, or whose program has ended."""
     identity, container = (asker.identity, asker.container) if asker else (None, None)
     reservation = reserved_names.reserved(table, name, identity or _UNKNOWN_ASKER, container)
