@@ -25,6 +25,7 @@ from typing import Any, Protocol
 
 from appswitch.dns import message as dns
 from appswitch.dns import ports
+from appswitch.dns.message import Labels
 from appswitch.model.instance_address import LIST_LABEL, listed_name
 from appswitch.model.options import links
 
@@ -36,7 +37,6 @@ _MAX_UDP_SIZE = 65507
 SAME_NAME_LABEL = b"_same"
 BADVERS = 16  # RFC 6891, 9: an extended response code, whose upper bits go in the OPT record
 
-Labels = tuple[bytes, ...]
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 

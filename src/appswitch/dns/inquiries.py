@@ -6,8 +6,9 @@ it gives up. Earlier attempts stay open while later ones are made. Clients that 
 share one inquiry, so that a forger has only one id to guess (RFC 5452, 5).
 
 Servers may know different names, as a VPN's and a public one do. So, as with the C library, a server's answer counts
-only when those before it have failed or timed out. One that has timed out is still asked first, but is hardly waited
-for until it responds again (`silent_servers.py`). With `rotate` the servers have no order, and the first answer counts.
+only when those before it have failed or timed out. One that has timed out where another has answered is still asked
+first, but is hardly waited for until it responds again (`silent_servers.py`). With `rotate` the servers have no order,
+and the first answer counts.
 
 While many clients wait, a missing answer is more likely queued than lost, at the server or at this process. Early
 repeats would lengthen that queue, and an early failure would discard the answer. So a server is then asked again only
@@ -280,7 +281,8 @@ class Inquiries:
                     return [] if attempt.over_tcp else [Resend(number, attempt.wire)]
         effects = self._send(inquiry, server, inquiry.start_over_tcp, now)
         asked = {attempt.server for attempt in inquiry.pending.values()}
-        if inquiry.ranking and server in self._silent and not asked.issuperset(inquiry.servers_left[:1]):
+        is_silent = self._silent.misses(server, inquiry.query.labels) > 0
+        if inquiry.ranking and is_silent and not asked.issuperset(inquiry.servers_left[:1]):
             effects += self._ask_next(inquiry, now)
         return effects
 
@@ -310,7 +312,7 @@ class Inquiries:
         server, answer = inquiry.best
         wait_time = partial(self._silent.wait_time, is_name_missing=answer.rcode == dns.NXDOMAIN)
         return inquiry.started_at + max(
-            (wait_time(each, inquiry.timeout) for each in inquiry.before(server)), default=0
+            (wait_time(each, inquiry.query.labels, inquiry.timeout) for each in inquiry.before(server)), default=0
         )
 
     def _advance(self, inquiry: _Inquiry, now: float) -> list[Effect]:
@@ -342,7 +344,7 @@ class Inquiries:
         server, answer = inquiry.best or (None, None)
         passed_over = [] if server is None else inquiry.before(server)
         for each in self._missed(inquiry, server, passed_over, now):
-            self._silent.on_miss(each, inquiry.started_at, now)
+            self._silent.on_miss(each, inquiry.query.labels, inquiry.started_at, now)
         # A server that was passed over may know the name, so it is asked again next time.
         if answer is not None and not (passed_over and answer.rcode == dns.NXDOMAIN):
             self.cache.put(upstream.key_of(inquiry.query, inquiry.raw), answer, now)
@@ -362,8 +364,11 @@ class Inquiries:
         return effects
 
     def _missed(self, inquiry: _Inquiry, answered: Server | None, passed_over: list[Server], now: float) -> set[Server]:
-        """Return the servers that had their time to answer an inquiry that ends now, and did not."""
-        if inquiry.ranking and answered is not None:
+        """Return the servers that had their time to answer an inquiry that ends now, and did not.
+
+        If no server has answered, the fault is probably the zone's, and none is returned.
+        """
+        if inquiry.ranking or answered is None:
             return set(passed_over)
         overdue_since = now - inquiry.retry_interval * 0.9  # it had nearly its whole turn
         overdue = {attempt.server for attempt in inquiry.pending.values() if attempt.sent_at <= overdue_since}

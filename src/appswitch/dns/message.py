@@ -26,6 +26,9 @@ A, NS, CNAME, SOA, PTR, AAAA, SRV, OPT, IXFR, AXFR, ANY = 1, 2, 5, 6, 12, 28, 33
 IN = 1
 UPDATE = 5  # an opcode (RFC 2136)
 
+#: A name, without the root.
+Labels = tuple[bytes, ...]
+
 
 class MalformedDns(ValueError):
     """A DNS message cannot be parsed."""

@@ -1,8 +1,11 @@
 """Remembers which upstream DNS servers have stopped answering, and says how long to wait for them. It does no I/O.
 
-As without AppSwitch, the answer of the second resolver counts only when the first has failed or timed out. Once a
-resolver has timed out, later lookups wait at most 0.3 s for it before they take the next resolver's answer. This lasts
-until the first resolver answers again.
+As without AppSwitch, the answer of the second resolver counts only when the first has failed or timed out. A resolver
+is silent once it has left a question unanswered that another has answered. Later lookups then wait at most 0.3 s for it
+before they take the next resolver's answer. This lasts until the first resolver answers again.
+
+The fault may be a dead zone's, and not the resolver's. So the silence covers only the smallest domain that contains all
+the unanswered names. For a dead resolver, that soon becomes the root.
 
 The switch is more careful when a later resolver says that a name does not exist, because the silent resolver might be
 the only one that knows the name. Such a lookup waits for the full timeout, unless the silent resolver has left eight
@@ -12,8 +15,10 @@ questions in a row unanswered.
 from __future__ import annotations
 
 import math
+from itertools import takewhile
 from typing import NamedTuple
 
+from appswitch.dns.message import Labels
 from appswitch.dns.resolv_conf import Server
 from appswitch.limits.bounded_dict import BoundedDict
 
@@ -34,6 +39,8 @@ class _Record(NamedTuple):
 
     misses: int = 0
     changed_at: float = -math.inf
+    #: The smallest domain that contains the names of those questions.
+    domain: Labels = ()
 
 
 class SilentServers:
@@ -48,21 +55,32 @@ class SilentServers:
     def on_response(self, server: Server, now: float) -> None:
         self._records[server] = _Record(0, now)
 
-    def on_miss(self, server: Server, asked_at: float, now: float) -> None:
+    def on_miss(self, server: Server, name: Labels, asked_at: float, now: float) -> None:
         """Count an unanswered question, unless the server has answered another one meanwhile."""
-        misses, changed_at = self._record(server)
+        misses, changed_at, domain = self._record(server)
         if misses or changed_at <= asked_at:
-            self._records[server] = _Record(misses + 1, now)
+            self._records[server] = _Record(misses + 1, now, _common_domain(domain, name) if misses else name)
+
+    def misses(self, server: Server, name: Labels) -> int:
+        """Return the server's unanswered questions in a row, or 0 if its silence does not cover this name."""
+        misses, _, domain = self._record(server)
+        return misses if misses and len(_common_domain(domain, name)) == len(domain) else 0
 
     def has_penalty(self, server: Server, now: float) -> bool:
         return server in self and now < self._record(server).changed_at + SILENT_PENALTY
 
-    def wait_time(self, server: Server, timeout: float, *, is_name_missing: bool) -> float:
+    def wait_time(self, server: Server, name: Labels, timeout: float, *, is_name_missing: bool) -> float:
         """Return for how many seconds after a question a later server's answer must wait for this server's."""
-        misses = self._record(server).misses
+        misses = self.misses(server, name)
         if not misses or (is_name_missing and misses < MISSES_UNTIL_DEAD):
             return timeout
         return SHORT_WAIT if is_name_missing or misses < MAX_MISSES else 0.0
 
     def _record(self, server: Server) -> _Record:
         return self._records.get(server, _Record())
+
+
+def _common_domain(first: Labels, second: Labels) -> Labels:
+    pairs = zip(reversed(first), reversed(second), strict=False)
+    common = [label for label, _ in takewhile(lambda pair: pair[0].lower() == pair[1].lower(), pairs)]
+    return tuple(reversed(common))

@@ -202,6 +202,25 @@ def test_a_name_that_times_out_hides_no_other(second: Behaviour) -> None:
     assert network.look_up("slow.test", (2.0, m.NOERROR), second) == (0, 2.0)
 
 
+@pytest.mark.security
+@pytest.mark.parametrize("second", [None, (0.01, m.SERVFAIL)])
+def test_names_that_no_server_resolves_change_no_order(second: Behaviour) -> None:
+    network = Network()
+    for number in range(2 * MISSES_UNTIL_DEAD):
+        assert network.look_up(f"www.dead{number}", None, second)[0] is None
+    assert network.look_up("wiki.corp.test", (2.0, m.NOERROR), FOUND) == (0, 2.0)
+
+
+@pytest.mark.security
+@pytest.mark.parametrize("dead", ["{}.dead.test", "{}.dead.corp.test", "dead.corp.test"])
+def test_a_zone_that_is_dead_at_the_first_server_changes_no_order_for_others(dead: str) -> None:
+    network = Network()
+    for number in range(2 * MISSES_UNTIL_DEAD):
+        network.look_up(dead.format(number), None, MISSING)
+    assert network.look_up(dead.format("again").upper(), None, FOUND) == (1, 0.01)
+    assert network.look_up("wiki.corp.test", (2.0, m.NOERROR), FOUND) == (0, 2.0)
+
+
 def test_a_lost_lookup_hides_no_name_of_a_slow_server() -> None:
     network = Network()
     for number in range(4):
@@ -212,7 +231,7 @@ def test_a_lost_lookup_hides_no_name_of_a_slow_server() -> None:
 def test_a_dead_first_server_delays_only_the_first_lookups() -> None:
     network = Network()
     waits = [network.look_up(f"{n}.test", None, FOUND)[1] for n in range(MISSES_UNTIL_DEAD)]
-    assert waits == [TIMEOUT, *[SHORT_WAIT] * (MAX_MISSES - 1), *[0.01] * (MISSES_UNTIL_DEAD - MAX_MISSES)]
+    assert waits == [TIMEOUT, TIMEOUT, *[SHORT_WAIT] * (MAX_MISSES - 2), *[0.01] * (MISSES_UNTIL_DEAD - MAX_MISSES)]
     network.settle()
     network.now += 3600
     assert network.look_up("later.test", None, FOUND) == (1, 0.01)
@@ -223,6 +242,7 @@ def test_a_dead_first_server_delays_only_the_first_lookups() -> None:
 def test_a_late_response_restores_the_first_server_and_discards_the_answers_of_others() -> None:
     network = Network()
     network.look_up("both.test", None, FOUND)
+    network.look_up("other.test", None, FOUND)
     assert network.look_up("far.test", (1.0, m.NOERROR), FOUND) == (1, SHORT_WAIT)
     network.settle()
     assert network.look_up("both.test", (1.0, m.NOERROR), FOUND) == (0, 1.0)
