@@ -18,7 +18,7 @@ from functools import partial
 from math import inf
 
 from appswitch.dns import message
-from appswitch.dns.admission import MAX_QUEUED, FairQueue, units_of
+from appswitch.dns.admission import MAX_QUEUED, FairQueue, units_of, zones_of
 from appswitch.dns.forward import Forwarder, reject
 from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
@@ -246,7 +246,7 @@ class EgressDatagrams:
 
         on_overload = partial(reject, self._context.counters, datagram.payload, deliver)
         # All programs share one socket. Sending at once would let a flood delay the queries behind it there.
-        self._admission.enqueue(owner, start, on_overload, units_of(datagram.payload))
+        self._admission.enqueue(owner, start, on_overload, units_of(datagram.payload), zones_of(datagram.payload))
 
 
 def _key_and_reply_path(datagram: Datagram, address: tuple[str, int]) -> tuple[_Key, RemotePeer]:

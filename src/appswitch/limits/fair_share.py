@@ -20,10 +20,13 @@ class FairShare:
         self._small_share = max(1, min(_SMALL_SHARE, self._reserve))
         self._held = Counter[Hashable]()
 
-    def take(self, owner: Hashable, units: int) -> bool:
-        """Give the units to the owner if its share allows that, and return whether it does."""
+    def take(self, owner: Hashable, units: int, spare: int = 0) -> bool:
+        """Give the units to the owner if its share allows that, and return whether it does.
+
+        The share is that of a resource with `spare` fewer units, so a request with less `spare` still succeeds later.
+        """
         held = self._held[owner]
-        if units > self._free or held >= max(self._small_share, _RATIO * (self._free - self._reserve)):
+        if units > self._free or held >= max(self._small_share, _RATIO * (self._free - self._reserve - spare)):
             return False
         self._held[owner] += units
         self._free -= units

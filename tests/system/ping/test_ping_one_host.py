@@ -31,6 +31,10 @@ def test_every_kind_of_destination_replies(host, pinger_on, ip):
     assert " ping " in host.cli("flows", "--from", name)
 
 
+def test_pings_to_absent_neighbours_displace_none_to_a_live_host(host, pinger_on):
+    assert pinger_on(host)(f"pinging['among_absent_neighbours']({GIT4!r}, '10.77.0')") == "reply"
+
+
 def test_an_address_without_a_program_is_unreachable(host, pinger_on):
     client = pinger_on(host, "seeker")
     server = pinger_on(host, "brief", ip="100.64.7.7")

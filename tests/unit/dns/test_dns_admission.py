@@ -2,7 +2,10 @@
 
 from collections import Counter, defaultdict
 
-from appswitch.dns.admission import MAX_WAIT, FairQueue, units_of
+import dnslib
+import pytest
+
+from appswitch.dns.admission import BUSY_ZONE, MAX_WAIT, FairQueue, units_of, zones_of
 from appswitch.linux.events.timers import Timers
 from support.manual_clock import ManualClock
 
@@ -12,15 +15,21 @@ LIMIT = 128
 class Jobs:
     """Submits jobs that run until `finish`."""
 
-    def __init__(self):
+    def __init__(self, limit=LIMIT):
         self.clock = ManualClock(Timers)
-        self.admission = FairQueue(self.clock.timers, LIMIT, 8 * LIMIT)
+        self.admission = FairQueue(self.clock.timers, limit, 8 * limit)
         self.running = defaultdict(list)
         self.rejected = Counter()
 
     def submit(self, owner, count, units=1):
         for _ in range(count):
             self.admission.submit(owner, self.running[owner].append, lambda: self.rejected.update([owner]), units)
+
+    def look_up(self, label, names):
+        """Submit one program's queries. They run and are rejected under `label`."""
+        for name in names:
+            zones = zones_of(bytes(dnslib.DNSRecord.question(name).pack()))
+            self.admission.submit("web", self.running[label].append, lambda: self.rejected.update([label]), 1, zones)
 
     def finish(self, owner):
         """End the owner's running jobs, and return their number."""
@@ -72,3 +81,35 @@ def test_the_share_of_an_ended_program_passes_to_the_others():
     jobs.admission.forget("ended")
     jobs.clock.advance(0.1)
     assert len(jobs.running["web"]) == 80
+
+
+@pytest.mark.parametrize(
+    ("dead", "healthy"),
+    [
+        ("{}.dead.example", "{}.good.example"),
+        ("{}.dead.corp.example", "{}.corp.example"),
+        ("{}.dead.co.uk", "{}.good.co.uk"),
+        ("1.{}.0.10.IN-ADDR.arpa", "{}.example"),
+    ],
+)
+def test_a_dead_zone_delays_none_of_its_programs_other_queries(dead, healthy):
+    jobs = Jobs(1024)
+    jobs.look_up("dead", map(dead.format, range(3000)))
+    jobs.look_up("healthy", map(healthy.format, range(3 * BUSY_ZONE)))  # more than fit, or than make a zone busy
+    assert sum(jobs.finish("healthy") for _ in range(10)) == 3 * BUSY_ZONE
+
+    jobs.look_up("dead", map(dead.format, range(5000)))
+    assert jobs.rejected["dead"]
+    jobs.look_up("healthy", [healthy.format(0)])
+    assert len(jobs.running["healthy"]) == 1
+
+
+def test_nothing_is_remembered_of_finished_and_forgotten_jobs():
+    jobs = Jobs()
+    jobs.look_up("all", (f"{number}.zone{number % 3}.corp.example" for number in range(500)))
+    assert sum(jobs.finish("all") for _ in range(20)) == 500
+    assert not jobs.admission._loads
+    jobs.look_up("all", (f"{number}.example" for number in range(500)))
+    jobs.admission.forget("web")
+    jobs.finish("all")
+    assert (jobs.admission._loads, jobs.admission.is_empty()) == ({}, True)

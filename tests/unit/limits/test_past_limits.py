@@ -1,5 +1,6 @@
 """Takes tables and counters past their limits. Most others are tested with their owners."""
 
+import errno
 import itertools
 import mmap
 import os
@@ -201,6 +202,19 @@ def test_a_thread_whose_interrupted_connect_was_evicted_gets_no_result_of_anothe
     for call in calls:
         lost.note(call, 100 + call.tid)
     assert list(map(lost.take_connect, calls)) == [None, 101, 102]
+
+
+def test_pings_are_lost_when_all_of_a_programs_sockets_are_full(monkeypatch):
+    monkeypatch.setattr(forwarding, "MAX_SOCKETS", 2)
+    full = Mock(family=socket.AF_INET, sendmsg=Mock(side_effect=OSError(errno.ENOBUFS, "full")))
+    monkeypatch.setattr(forwarding, "_new_socket", new_socket := Mock(return_value=full))
+    monkeypatch.setattr(forwarding._EchoSocket, "has_room", lambda _: False)
+    forwarder, program = forwarding.EchoForwarder(Mock(now=lambda: 0.0)), Mock()
+    address = bytes([192, 0, 2, 1])
+    for _ in range(5):
+        forwarder.send(program, packets.parse(packets.icmp(address, address, b"\x08" + bytes(7))), address)
+    forwarder.detach(program)
+    assert (new_socket.call_count, full.close.call_count) == (2, 2)
 
 
 def test_only_the_latest_pings_get_replies(monkeypatch):

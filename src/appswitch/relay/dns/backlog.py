@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from appswitch.dns.admission import MAX_IN_FLIGHT, QUERIES_PER_TURN, FairQueue, units_of
+from appswitch.dns.admission import MAX_IN_FLIGHT, QUERIES_PER_TURN, FairQueue, units_of, zones_of
 from appswitch.dns.forward import Stats
 from appswitch.linux.events.timers import Callback, Timers
 from appswitch.linux.network.vnet import Unfinished
@@ -46,7 +46,7 @@ class QueryBacklog:
         if burst <= (LONG_BURST if self._queue.is_empty() else _SHORT_BURST) or len(packet.payloads) != 1:
             return False
         start = partial(self._start, program, packet.raw, packet.offload)
-        self._queue.enqueue(program, start, self._drop, units_of(packet.raw))
+        self._queue.enqueue(program, start, self._drop, units_of(packet.raw), zones_of(packet.payloads[0]))
         return True
 
     def forget(self, program: RelayProgram) -> None:

@@ -49,7 +49,8 @@ class Forwarding:
         units = admission.units_of(query.message)
         if query.asker is not None and query.asker.by_gateway:
             units *= 2  # the surplus should wait here, because its timeout already runs while it waits at a gateway
-        self._admission.submit(query.program_id, partial(self._send, query, deliver), on_overload, units)
+        zones = admission.zones_of(query.message)
+        self._admission.submit(query.program_id, partial(self._send, query, deliver), on_overload, units, zones)
 
     def forget(self, program_id: int) -> None:
         """Drop the queries of a program that has ended."""

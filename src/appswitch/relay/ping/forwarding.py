@@ -1,6 +1,7 @@
 """Sends echo requests on to real addresses, and passes the replies and the routers' errors back.
 
-Each program has one socket for each IP version: in its engine's network for a container, and otherwise in the host's.
+Each program has a socket for each IP version: in its engine's network for a container, and otherwise in the host's.
+Requests to absent neighbours stay in its send buffer for seconds, so the program gets another one when that is full.
 As in a NAT, a request gets that socket's identifier and its next sequence number, because the identifiers of different
 programs collide. So a program receives only what answers its own requests.
 
@@ -28,9 +29,11 @@ from appswitch.relay.ping import echo
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.socket_queue import QUEUE_FULL
 
-#: Seconds without a request after which a program's socket is closed.
+#: Seconds without a request after which a socket is closed.
 IDLE_TIMEOUT = 30.0
-#: How many of a program's latest requests are remembered. An older one gets no reply.
+#: The most sockets of a program for one IP version. Each buffers about 500 requests. Further requests are lost.
+MAX_SOCKETS = 32
+#: How many of a socket's latest requests are remembered. An older one gets no reply.
 MAX_REQUESTS = 4096
 #: How many bytes of a request's data are remembered, to be quoted in an error.
 _QUOTED_SIZE = 64
@@ -41,10 +44,10 @@ class IcmpSocketsForbidden(Exception):
     """The host's net.ipv4.ping_group_range has no group of the switch."""
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class _EchoSocket:
     sock: socket.socket
-    idle_timer: Timer
+    idle_timer: Timer = field(init=False)
     #: The kernel replaces this unless the socket is a raw one.
     identifier: bytes = field(default_factory=lambda: random.randbytes(2))
     sequence: int = 0
@@ -57,15 +60,38 @@ class _EchoSocket:
             return None
         return self.requests.get(address + message[6 : echo.HEADER_SIZE])
 
+    def has_room(self) -> bool:
+        """Return whether at least half of the send buffer is free."""
+        poller = select.poll()
+        poller.register(self.sock, select.POLLOUT)
+        return any(events & select.POLLOUT for _, events in poller.poll(0))
+
 
 class EchoForwarder:
     def __init__(self, loop: EventLoop) -> None:
         self._loop = loop
-        self._sockets: dict[tuple[RelayProgram, int], _EchoSocket] = {}  # by program and protocol
+        #: By program and protocol. The last one is in use.
+        self._sockets: dict[tuple[RelayProgram, int], list[_EchoSocket]] = {}
 
     def send(self, program: RelayProgram, request: Packet, address: bytes) -> None:
-        """Send a request to a packed address of its family. Raises IcmpSocketsForbidden or OSError."""
-        own = self._sockets.get((program, request.protocol)) or self._open(program, request.protocol)
+        """Send a request to a packed address of its family. Raises IcmpSocketsForbidden or OSError.
+
+        If a queue is full, the program is not told, as on any network.
+        """
+        sockets = self._sockets.get((program, request.protocol), [])
+        own = sockets[-1] if sockets else self._open(program, request.protocol)
+        if self._try_to_send(program, own, request, address) or own.has_room():  # the device's queue may be full
+            return
+        if (other := next((each for each in sockets if each.has_room()), None)) is not None:
+            sockets.remove(other)
+            sockets.append(other)
+        elif len(sockets) < MAX_SOCKETS:
+            other = self._open(program, request.protocol)
+        if other is not None:
+            self._try_to_send(program, other, request, address)
+
+    def _try_to_send(self, program: RelayProgram, own: _EchoSocket, request: Packet, address: bytes) -> bool:
+        """Send a request from this socket. Return False if a queue is full. Raises OSError."""
         own.idle_timer.start(IDLE_TIMEOUT)
         own.sequence = (own.sequence + 1) & 0xFFFF
         sequence = own.sequence.to_bytes(2)
@@ -76,25 +102,27 @@ class EchoForwarder:
         try:
             send()
         except OSError as error:
-            if error.errno in QUEUE_FULL:  # the program is not told, as on any network
-                return
+            if error.errno in QUEUE_FULL:
+                return False
             if not self._read_errors(program, own):  # otherwise the error may concern an earlier request
                 raise
             send()
         quoted = request.raw[: request.l4_offset + echo.HEADER_SIZE + _QUOTED_SIZE]
         own.requests[address + sequence] = replace(request, raw=quoted)
+        return True
 
     def _open(self, program: RelayProgram, protocol: int) -> _EchoSocket:
         sock = _new_socket(program, protocol)
         try:
             icmp_errors.receive_errors(sock)
             ip_header.receive_hop_limit(sock)
-            own = _EchoSocket(sock, Timer(self._loop, partial(self._close, program, protocol)))
+            own = _EchoSocket(sock)
+            own.idle_timer = Timer(self._loop, partial(self._close, program, protocol, own))
             self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_events, program, own))
         except OSError:
             sock.close()
             raise
-        self._sockets[program, protocol] = own
+        self._sockets.setdefault((program, protocol), []).append(own)
         return own
 
     def _on_events(self, program: RelayProgram, own: _EchoSocket, events: int) -> None:
@@ -123,13 +151,17 @@ class EchoForwarder:
 
     def detach(self, program: RelayProgram) -> None:
         for protocol in (ICMP, ICMPV6):
-            self._close(program, protocol)
+            for own in list(self._sockets.get((program, protocol), ())):
+                self._close(program, protocol, own)
 
-    def _close(self, program: RelayProgram, protocol: int) -> None:
-        if (own := self._sockets.pop((program, protocol), None)) is not None:
-            own.idle_timer.cancel()
-            self._loop.forget(own.sock.fileno())
-            own.sock.close()
+    def _close(self, program: RelayProgram, protocol: int, own: _EchoSocket) -> None:
+        sockets = self._sockets[program, protocol]
+        sockets.remove(own)
+        if not sockets:
+            del self._sockets[program, protocol]
+        own.idle_timer.cancel()
+        self._loop.forget(own.sock.fileno())
+        own.sock.close()
 
 
 def _new_socket(program: RelayProgram, protocol: int) -> socket.socket:

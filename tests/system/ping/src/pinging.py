@@ -62,6 +62,17 @@ def ping(host, version=0, size=56, seconds=_WAIT, hops=64):
     return "reply" if result == (77, data) else result
 
 
+def among_absent_neighbours(host, network):
+    """Ping 200 absent addresses of a /24 network five times each, and then `host`, whose result is returned."""
+    for number in range(1000):
+        pinger = Pinger(f"{network}.{20 + number % 200}")
+        with pinger.sock:
+            pinger.send(bytes(56))
+        if number % 50 == 0 and (result := ping(host, seconds=10)) != "reply":  # this also lets the relay catch up
+            return result
+    return ping(host, seconds=10)
+
+
 def flood(host, count):
     """Send requests without awaiting their replies."""
     pinger = Pinger(host)
