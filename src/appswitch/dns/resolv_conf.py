@@ -15,12 +15,15 @@ from typing import Any
 from appswitch.launch import host_files, nsswitch
 from appswitch.linux import libc
 from appswitch.linux.sockets.sockopt import DNS_PORT
+from appswitch.model.address import pack
 from appswitch.model.identity import DOMAIN
 
 HOST_PATH = "/etc/resolv.conf"
 #: systemd-resolved names its own DNS server and its search domains here.
 RESOLVED_PATH = "/run/systemd/resolve/stub-resolv.conf"
-#: That server's address as in resolv.conf, and with its port as in /proc/net/udp.
+#: This file has the servers that systemd-resolved asks.
+_RESOLVED_UPSTREAMS_PATH = "/run/systemd/resolve/resolv.conf"
+#: systemd-resolved's own address as in resolv.conf, and with its port as in /proc/net/udp.
 _RESOLVED_ADDRESS, _RESOLVED_SOCKET = b"127.0.0.53", b": 3500007F:0035 "
 #: Seconds for which the choice between the two files is kept.
 _CHOICE_LIFETIME = 2.0
@@ -172,6 +175,18 @@ class ResolvConfWatcher:
         except OSError:
             pass
         return self._contents
+
+
+class HostResolverAddresses:
+    """Contains the packed addresses of the host's current resolvers, and of those in `up --resolver` (`upstreams`)."""
+
+    def __init__(self, upstreams: Sequence[str], path: str = HOST_PATH) -> None:
+        self._upstreams = [parse_server(text) for text in upstreams]
+        self._files = ResolvConfWatcher(path), ResolvConfWatcher(_RESOLVED_UPSTREAMS_PATH)
+
+    def __contains__(self, address: object) -> bool:
+        servers = [*self._upstreams, *(server for file in self._files for server in file.current().servers)]
+        return any(pack(host.partition("%")[0]) == address for _, (host, *_) in servers)
 
 
 def overwrite(path: str, text: str) -> None:

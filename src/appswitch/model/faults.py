@@ -214,8 +214,11 @@ def check(fault: InjectedFault) -> None:
         raise Refusal("--rate takes a share above 0 and up to 1, such as 0.25 or 25%")
     if fault.effect == DNS_FAIL and (to.is_network or to.is_local or "/" in to.host):
         raise Refusal(f"--dns-fail needs a name that DNS resolves, and {to.host} is not one: use --refuse")
-    if fault.effect != DNS_FAIL and to.ports == _DNS_PORTS:
-        raise Refusal("the switch answers port 53 itself: use --dns-fail, with the name that must not resolve")
+    if fault.effect != DNS_FAIL and to.ports == _DNS_PORTS and (to.is_network or to.is_local):
+        raise Refusal(
+            "the switch answers port 53 itself: use --dns-fail, with the name that must not resolve, "
+            "or give the name of a program that serves DNS"
+        )
 
 
 @lru_cache(maxsize=256)

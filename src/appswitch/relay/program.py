@@ -166,7 +166,9 @@ class RelayProgram:
         """The program as an input to the routing decision."""
         assert self.identity is not None
         caller = Caller(self.identity, self.egress, self.container, self.id, self.restriction, self.proxies)
-        return caller._replace(is_sandboxed=True, links=self.aliases) if self.is_sandboxed else caller
+        if not self.is_sandboxed and self.restriction is None:
+            return caller
+        return caller._replace(is_sandboxed=self.is_sandboxed, links=self.aliases)
 
     def set_allow_list(self, egress_allow: str) -> None:
         is_audit = self.restriction is not None and self.restriction.audit

@@ -47,7 +47,7 @@ from appswitch.relay.shared_devices import SharedDevices
 from appswitch.relay.udp.fast_path import NEW_CONVERSATION_COST
 from appswitch.relay.udp.stack import UdpStack
 from appswitch.table import changes
-from appswitch.table.outside.dns_servers import is_outside_server
+from appswitch.table.outside.dns_servers import DnsInterception
 from appswitch.table.store import Table
 
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
@@ -89,7 +89,8 @@ class Relay:
         """
         self._control = control
         self._stats = stats
-        self._is_outside_server = partial(is_outside_server, table, virtual_range)
+        host_resolvers = resolv_conf.HostResolverAddresses(upstreams or (), host_file)
+        self._interception = DnsInterception(table, virtual_range, host_resolvers)
         self._loop = loop = EventLoop()
         self._programs = SharedDevices()
         self._queues: dict[RelayProgram, DeviceQueue] = {}
@@ -386,7 +387,8 @@ class Relay:
 
     def _intercepts(self, program: RelayProgram, query: packets.Packet) -> bool:
         """Return whether the relay itself answers a datagram to port 53."""
-        if program.direct_dns and self._is_outside_server(program.container, packets.table_form(query.destination)):
+        address = packets.table_form(query.destination)
+        if not self._interception.applies(program.container, address, direct_dns=program.direct_dns):
             return False
         return not is_own_server(program, query)
 

@@ -314,11 +314,13 @@ class TrappedProgram:
         """The program as an input to the routing decision."""
         options = self.options
         caller = Caller(self.identity, options.egress, self.container, self.number, self.restriction, options.proxies)
-        return caller._replace(is_sandboxed=True, links=options.link) if options.sandbox else caller
+        if not options.sandbox and self.restriction is None:
+            return caller
+        return caller._replace(is_sandboxed=options.sandbox, links=options.link)
 
     @property
     def linked_caller(self) -> Caller:
-        """Like `caller`, with the program's aliases even if it has no sandbox. Injected faults match by them."""
+        """Like `caller`, with the program's aliases even if it has no allow list. Injected faults match by them."""
         return self.caller._replace(links=self.options.link)
 
     def set_allow_list(self, egress_allow: str, host_ports: tuple[int, ...]) -> None:

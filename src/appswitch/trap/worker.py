@@ -19,6 +19,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, Protocol
 
+from appswitch.dns.resolv_conf import HostResolverAddresses
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.process import epoll, procfs
@@ -37,6 +38,7 @@ from appswitch.peer.hosts import Hosts
 from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import SocketRecord, SocketRecords
 from appswitch.table.containers.blocked_hosts import BlockedHosts
+from appswitch.table.outside.dns_servers import DnsInterception
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
@@ -200,6 +202,8 @@ class Worker:
         routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all, settings.outside_addresses)
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
+        host_resolvers = HostResolverAddresses(settings.upstreams)
+        self.dns_interception = DnsInterception(self.table, settings.virtual_range, host_resolvers)
         self.blocked_hosts = BlockedHosts(self.table)  # the nodes that only the pod network reaches
         #: The extensions' `is_program_listener`.
         self.listener_checks: list[Callable[[int], bool]] = []

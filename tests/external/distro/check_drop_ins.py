@@ -11,7 +11,7 @@ from external.distro.machine import Machine
 
 SECTION = "Move a packaged service"
 REDIS_CLI = "REDISCLI_AUTH=secret appswitch run -- redis-cli -h redis"
-DIG = "appswitch run -- dig @dns -p 5353 +short shop.test"
+DIG = "appswitch run -- dig @dns +short shop.test"
 ZONE = "$TTL 60\n@ SOA @ root {number} 60 60 60 60\n@ NS @\n@ A 192.0.2.{number}\n"
 
 
@@ -45,7 +45,6 @@ def redis(booted: Machine) -> Iterator[None]:
 @pytest.fixture
 def bind(booted: Machine) -> Iterator[None]:
     with restored(booted, "named", "/etc/bind"):
-        booted("sed -i '/^options/a listen-on port 5353 { any; };' /etc/bind/named.conf.options")
         booted.write("/etc/bind/named.conf.local", 'zone "shop.test" { type primary; file "/etc/bind/db.shop"; };\n')
         booted.write("/etc/bind/db.shop", ZONE.format(number=10))
         booted(guide.blocks(SECTION)[0].replace("redis-server", "named").replace("redis.conf", "named.conf"))

@@ -9,7 +9,8 @@ address family gets this table, with one `dup` rule for each address:
         iif != lo accept
         socket transparent <= 1 accept       # a socket receives it
         meta mark 0x61737764 accept          # the relay has sent it
-        udp sport 53 accept
+        ip daddr 100.64.1.2 dup to 192.0.0.8 device as0 drop
+        udp sport 53 accept                  # on loopback, DNS is the switch's
         udp dport 53 accept
         ip daddr 127.0.0.0/8 dup to 192.0.0.8 device as0 drop
     }
@@ -29,6 +30,7 @@ import socket
 import struct
 from collections.abc import Collection
 from contextlib import ExitStack
+from ipaddress import ip_address
 
 from appswitch.linux import features
 from appswitch.linux.firewall import nftables
@@ -69,16 +71,22 @@ class UdpDiversion:
         self._raw: socket.socket | None = None
 
     def install(self, device: str, addresses: Collection[bytes], *, dns: bool) -> None:
-        """Divert these packed addresses, and port 53 only with `dns`. 127.0.0.1 stands for 127/8. Raises OSError."""
+        """Divert these packed addresses. 127.0.0.1 stands for 127/8. Raises OSError.
+
+        Port 53 of loopback is diverted only with `dns`.
+        """
         if features.left_out(features.NFTABLES):
             raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
         if self._netfilter is None:
             self._netfilter = self._open(socket.AF_NETLINK, nftables.NETLINK_NETFILTER)
         index = self._configure(SIOCGIFINDEX, device)
         rules: dict[int, list[list[bytes]]] = {}
-        for address in sorted(addresses):
+        for address in sorted(addresses, key=lambda each: (_is_loopback(each), each)):
             family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
-            rules.setdefault(family, _exceptions(dns=dns)).append(_diversion(family, address, index))
+            family_rules = rules.setdefault(family, _exceptions())
+            if _is_loopback(address) and not dns:  # each family has one such address
+                family_rules += _dns_exceptions()
+            family_rules.append(_diversion(family, address, index))
         nftables.set_own_rules(self._netfilter, rules)
         if socket.AF_INET6 in rules:
             self._configure(_SIOCSIFMTU, "lo", _LOOPBACK_MTU)
@@ -113,7 +121,11 @@ class UdpDiversion:
         return int(_INTERFACE_REQUEST.unpack(answer)[1])
 
 
-def _exceptions(*, dns: bool) -> list[list[bytes]]:
+def _is_loopback(address: bytes) -> bool:
+    return ip_address(address).is_loopback
+
+
+def _exceptions() -> list[list[bytes]]:
     """Return the rules for the packets that stay in the namespace."""
     conditions = [
         [_meta(_META_L4PROTO), _compare(_NOT_EQUAL, bytes([socket.IPPROTO_UDP]))],
@@ -124,9 +136,12 @@ def _exceptions(*, dns: bool) -> list[list[bytes]]:
         ],
         [_meta(_META_MARK), _compare(_EQUAL, struct.pack("=I", _MARK))],
     ]
-    if not dns:
-        conditions += [_has_bytes(_TRANSPORT_HEADER, offset, DNS_PORT.to_bytes(2)) for offset in (0, 2)]
     return [[*condition, _verdict(_ACCEPT)] for condition in conditions]
+
+
+def _dns_exceptions() -> list[list[bytes]]:
+    """Return the rules that keep the packets from and to port 53 in the namespace."""
+    return [[*_has_bytes(_TRANSPORT_HEADER, offset, DNS_PORT.to_bytes(2)), _verdict(_ACCEPT)] for offset in (0, 2)]
 
 
 def _diversion(family: socket.AddressFamily, address: bytes, index: int) -> list[bytes]:

@@ -11,6 +11,7 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import NamedTuple
 
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import is_link_local, is_multicast, is_v4
 from appswitch.model.cluster.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
 from appswitch.model.containers import detours, engine_dns, engine_namespace
@@ -70,6 +71,15 @@ class Caller(NamedTuple):
     @property
     def sandbox(self) -> SandboxedClient | None:
         return SandboxedClient(self.identity, self.restriction, self.links) if self.is_sandboxed else None
+
+    def limits_at(self, port: int) -> SandboxedClient | None:
+        """Return the rules by which it reaches a port of other programs, or None if only the policy applies.
+
+        A DNS server passes on any query, so every allow list applies to its port as a sandbox's does.
+        """
+        if port == DNS_PORT and self.restriction is not None:
+            return SandboxedClient(self.identity, self.restriction, self.links)
+        return self.sandbox
 
     @property
     def needs_names(self) -> bool:
@@ -171,7 +181,7 @@ def _to_virtual_ip(caller: Caller, to: Lookup, access: Access) -> Decision:
     if forwarder_tags.means_machine(caller.identity, to.address):
         return Refuse(NO_LISTENER)  # `host_loopback` decides next
     decision = resolve(caller.identity, to.address, to.port, to.rows, access)
-    if (sandbox := caller.sandbox) is None or not isinstance(decision, Reach):
+    if (sandbox := caller.limits_at(to.port)) is None or not isinstance(decision, Reach):
         return decision
     listed = [row for row in to.rows if sandbox.may_reach(access.party(row), to.port)]
     if len(listed) == len(to.rows):

@@ -19,7 +19,7 @@ _NO_LIST = "a sandbox reaches other programs only through its allow list, and --
 
 
 class SandboxedClient(NamedTuple):
-    """A program with `--sandbox`. `links` maps its aliases to names."""
+    """A program with `--sandbox`, or any client of port 53 with an allow list. `links` maps its aliases to names."""
 
     identity: Identity
     restriction: granting.Restriction | None

@@ -29,6 +29,5 @@ burst wait for their turn in `backlog.py`.
 `streams.py` serves DNS over TCP, and `resolver_file.py` writes the resolv.conf that programs see. `hosts_cache.py`
 chooses the names for a program's /etc/hosts, if it has asked for that.
 
-Even with `--direct-dns`, the switch answers at the resolvers of the program's /etc/resolv.conf, and at the addresses of
-programs and containers.
+`table/outside/dns_servers.py` decides which datagrams to port 53 come here at all.
 """

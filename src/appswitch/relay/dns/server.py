@@ -128,10 +128,11 @@ class DnsServer:
 
 
 def is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
-    """Return whether a container on its engine's network queries a DNS server at its own address."""
-    if program.enforces_allow_list and is_link_local6(
-        packets.table_form(packet.destination)
-    ):  # it may be a neighbour's
+    """Return whether a program queries its own virtual IP, or a container on its engine's network any own address."""
+    address = packets.table_form(packet.destination)
+    if program.identity is not None and address == program.identity.vip:
+        return True
+    if program.enforces_allow_list and is_link_local6(address):  # it may be a neighbour's
         return False
     return program.engine_first and program.may_send_from(packet.destination)
 

@@ -45,13 +45,13 @@ class ListChanges:
             return not is_restricted or self._allows(program, parties.server, parties.port)
         if isinstance(peer := flow.peer, RemotePeer):  # a receiver of another host that the table lacks
             is_client = peer.kind == DATA
-            return not is_client or self._receivers.is_open_to_sandbox(program, vip_behind(peer.destination), peer.port)
+            return not is_client or self._receivers.is_open_to_list(program, vip_behind(peer.destination), peer.port)
         return flow.owner != program.id  # it is a cached denial
 
     def _allows(self, program: RelayProgram, server: RelayProgram | EngineNamespace | Party, port: int) -> bool:
         if isinstance(server, Party) and server.outside:
             return self._is_listed(program, server, port)
-        if (sandbox := program.caller.sandbox) is not None:
+        if (sandbox := program.caller.limits_at(port)) is not None:
             return sandbox.may_reach(party_of(self._table.policy.access(), server), port)
         # A container's engine address may count as outside, so such a conversation is routed again.
         return not isinstance(server, EngineNamespace)

@@ -31,8 +31,9 @@ from appswitch.relay.packets.packets import packed
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 
-#: The ports that routing rules divert: all that a rule can name, except that of DNS.
-_ROUTED_PORTS = ((1, DNS_PORT - 1), (DNS_PORT + 1, 65534))
+#: The ports that routing rules divert: all that a rule can name, except that of DNS on loopback.
+_ROUTED_PORTS = ((1, 65534),)
+_ROUTED_LOOPBACK_PORTS = ((1, DNS_PORT - 1), (DNS_PORT + 1, 65534))
 #: Seconds after which the kernel has finished with a change of rules.
 _CLOSE_DELAY = 0.25
 
@@ -102,8 +103,13 @@ class Loopback:
             )
 
     def _set_routing_rules(self, program: RelayProgram, rules: Rules, addresses: frozenset[bytes]) -> None:
+        wanted = (
+            RoutingRule(address, *ports)
+            for address in addresses
+            for ports in (_ROUTED_LOOPBACK_PORTS if address == packed(LOOPBACK4) else _ROUTED_PORTS)
+        )
         try:
-            rules.set(frozenset(RoutingRule(address, *ports) for address in addresses for ports in _ROUTED_PORTS))
+            rules.set(frozenset(wanted))
         except OSError as error:
             rules.clear()
             log.warning("UDP over loopback of %s does not reach others (%s): restart it", program.name, error)

@@ -132,9 +132,11 @@ class Receivers:
         rows, _ = self.instances(program, sent.port, to, self.local(program, sent, to))
         return to.names_any(rows)
 
-    def is_open_to_sandbox(self, program: RelayProgram, vip: bytes, port: int) -> bool:
-        """Return whether a program may reach a port of a virtual IP, as far as `--sandbox` and its names decide."""
-        if not program.is_sandboxed or (sandbox := program.caller.sandbox) is None or sandbox.is_audited:
+    def is_open_to_list(self, program: RelayProgram, vip: bytes, port: int) -> bool:
+        """Return whether a program may reach a port of a virtual IP, as far as its allow list decides."""
+        if not program.is_sandboxed and program.restriction is None:
+            return True
+        if (sandbox := program.caller.limits_at(port)) is None or sandbox.is_audited:
             return True
         return any(sandbox.may_reach(Party(name, vip), port) for name in self._table.names_of(vip) or [""])
 

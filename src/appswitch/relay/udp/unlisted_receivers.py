@@ -67,7 +67,7 @@ class UnlistedReceivers:
         if not self._host_queries.can_ask or not self._receivers.may_ask(program, to):
             return False
         # An answer opens the conversation without a routing decision. With `only_epoch`, the peer has begun it.
-        if not (only_epoch or self._receivers.is_open_to_sandbox(program, to.vip, packet.port)):
+        if not (only_epoch or self._receivers.is_open_to_list(program, to.vip, packet.port)):
             return False
         if not only_epoch and self._receivers.stays_on_host(program, to.vip):
             return False

@@ -19,6 +19,7 @@ from appswitch.switch.queries.view import View
 from appswitch.table import redirects
 from appswitch.table.connections.ends import SocketRecord
 from appswitch.table.fault_matching import FaultMatcher
+from appswitch.table.outside.dns_servers import is_intercepted
 from appswitch.table.outside.outside_names import OutsideNames
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
@@ -75,7 +76,7 @@ class _FaultSweep:
         matcher = FaultMatcher(self._table, OutsideNames(self._table))
         matching = {
             (program, peer)
-            for program, peer in {(end.program, end.peer) for end in stored if not end.is_intercepted_dns}
+            for program, peer in {(end.program, end.peer) for end in stored if not is_intercepted(self._table, end)}
             if self._fault.to.matches(matcher.dialed(self._clients[program], *peer, TCP))
         }
         return {end.cookie: end for end in stored if (end.program, end.peer) in matching}

@@ -36,6 +36,7 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import changes
 from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, SocketRecord
+from appswitch.table.outside.dns_servers import is_intercepted
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 from appswitch.trap.listeners import queue_export
@@ -215,7 +216,7 @@ class _Sweep:
         elif not end.server and end.kind == EGRESS and self._table.engine_namespaces.under(end.peer[0]):
             end = replace(end, peer=real_peer or end.peer)  # a detour to a virtual IP
         port = (end.local if end.server else end.peer)[1]
-        if end.is_intercepted_dns:
+        if is_intercepted(self._table, end):
             return True, ""
         own_party = self._access.party(self._entries[end.program].identity)
         for thorough in (False, True):  # make extra requests to other hosts only if the verdict is ambiguous

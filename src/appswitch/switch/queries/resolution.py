@@ -16,6 +16,7 @@ from typing import TypedDict
 from appswitch.cluster.member_list import is_switch
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
+from appswitch.dns.resolv_conf import HostResolverAddresses
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
 from appswitch.model.holds import Hold
@@ -43,7 +44,7 @@ from appswitch.table import instances, redirects
 from appswitch.table.cluster.reserved_names import reserved
 from appswitch.table.held_names import held
 from appswitch.table.names import matches
-from appswitch.table.outside.dns_servers import is_outside_server
+from appswitch.table.outside.dns_servers import DnsInterception
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
@@ -272,9 +273,8 @@ def _resolve_port(
 
     result = _port_row(port)
     has_direct_dns = entry is not None and entry.options.direct_dns
-    if port == DNS_PORT and not (
-        has_direct_dns and is_outside_server(table, str(view.network), caller.container, destination)
-    ):
+    interception = DnsInterception(table, str(view.network), HostResolverAddresses(view.upstreams))
+    if port == DNS_PORT and interception.applies(caller.container, destination, direct_dns=has_direct_dns):
         return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
     is_refused = isinstance(decision, Refuse) and caller.container is None

@@ -92,8 +92,8 @@ class SocketRecord:
         return self.program, self.local, self.shown_peer
 
     @property
-    def is_intercepted_dns(self) -> bool:
-        """Whether it is a client at port 53 that has not left for an outside server, as with `--direct-dns`."""
+    def is_inside_dns(self) -> bool:
+        """Whether it is a client at port 53 of the switch or of a program, and not of an outside server."""
         return not self.server and self.peer[1] == DNS_PORT and self.kind != EGRESS and not self.leads_outside
 
 

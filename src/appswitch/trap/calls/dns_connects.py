@@ -23,7 +23,6 @@ from appswitch.model.routing.results import (
 )
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import REMOTE, UNIX
-from appswitch.table.outside.dns_servers import is_outside_server
 from appswitch.trap import options
 from appswitch.trap.calls.instances import connect_locally
 from appswitch.trap.program import Failure, TrappedProgram
@@ -37,9 +36,7 @@ _DOCKER_DNS = pack(DOCKER_DNS)
 
 def is_for_relay(worker: Worker, program: TrappedProgram, destination: bytes) -> bool:
     """Return whether the relay answers at port 53 of this address."""
-    if program.options.direct_dns and is_outside_server(
-        worker.table, worker.settings.virtual_range, program.container, destination
-    ):
+    if not worker.dns_interception.applies(program.container, destination, direct_dns=program.options.direct_dns):
         return False
     return not (_is_own_dns_server(worker, program, destination) or _has_no_dns_server(worker, program, destination))
 

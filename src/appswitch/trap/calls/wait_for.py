@@ -18,7 +18,6 @@ from appswitch.linux.arch import NR
 from appswitch.linux.events import clock
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
-from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import is_v4
 from appswitch.model.containers.engine_namespace import direct_source
 from appswitch.model.routing.cluster_ip import found_service
@@ -78,8 +77,6 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
         _park(attempt, key, deadline, retry)
         return True
     worker.table_waiters.forget(attempt.cookie, key)
-    if port == DNS_PORT:  # the relay answers there, whether or not the service is up
-        return False
     connect = BackgroundConnect.install(attempt, unrouted_addresses(attempt, destination, port))
     connect.prolong()
     in_background(connect, deadline)

@@ -90,7 +90,7 @@ def _listeners(table: Table, program: TrappedProgram, name: str) -> list[Service
 def _may_reach(table: Table, program: TrappedProgram, row: Service) -> bool:
     access = table.policy.access()
     server = access.party(row)
-    sandbox = program.caller.sandbox
+    sandbox = program.caller.limits_at(row.port)
     if sandbox is not None and not sandbox.is_audited and not sandbox.may_reach(server, row.port):
         return False
     return access.verdict(access.party(program.identity), server, row.port, TCP).allowed

@@ -8,7 +8,7 @@ from ..scene import Scene
 DIG = Program("dig", "deb:bind9-dnsutils")
 
 CONF = """
-options { directory "$work"; listen-on port 5353 { any; }; listen-on-v6 { none; }; pid-file none; recursion no;
+options { directory "$work"; listen-on { any; }; listen-on-v6 { none; }; pid-file none; recursion no;
           allow-transfer { any; }; session-keyfile none; managed-keys-directory "$work";
           dnssec-validation no; };
 controls { };
@@ -24,7 +24,7 @@ def _serve(scene: Scene) -> Running:
     pieces = [text[at : at + PIECE] for at in range(0, len(text), PIECE)]
     scene.write("zone", ZONE + "".join(f'r{number:05} IN TXT "{piece}"\n' for number, piece in enumerate(pieces)))
     command = ["/usr/sbin/named", "-g", "-n", "2", "-c", str(scene.write("named.conf", CONF))]
-    server = scene.server("ns", command, 5353)
+    server = scene.server("ns", command, 53)
     server.wait_output("all zones loaded")  # it listens before that, and answers SERVFAIL
     return server
 
@@ -32,20 +32,20 @@ def _serve(scene: Scene) -> Running:
 @DIG.case("AXFR from BIND over TCP", "deb:bind9")
 def transfer(scene: Scene) -> None:
     server = _serve(scene)
-    ask = 'dig +tcp -p 5353 @ns big.example AXFR | awk \'$4 == "TXT" { gsub(/"/, "", $5); printf "%s", $5 }\''
+    ask = 'dig +tcp @ns big.example AXFR | awk \'$4 == "TXT" { gsub(/"/, "", $5); printf "%s", $5 }\''
     scene.moves(["sh", "-c", ask], text=True)
     scene.stop(server)
 
 
 @DIG.case(
-    "5243 queries over UDP to BIND, each sent once, two clients at once; port 53 is answered by the switch itself",
+    "5243 queries over UDP to BIND, each sent once, two clients at once",
     "deb:bind9",
     udp=True,
 )
 def udp(scene: Scene) -> None:
     server = _serve(scene)
     names = "seq -f 'r%05g.big.example TXT' 0 5242"
-    ask = f"{names} | dig -p 5353 +short +tries=1 @ns -f /dev/stdin | tr -d '\\n\"'"
+    ask = f"{names} | dig +short +tries=1 @ns -f /dev/stdin | tr -d '\\n\"'"
     words = scene.repeated(["sh", "-c", ask], 2, 1, text=True, seconds=150)
     scene.client(words, trace=True, seconds=320)
     # In programs of their own: dig's sockets have SO_REUSEPORT, so the kernel gives two of one namespace the same port
