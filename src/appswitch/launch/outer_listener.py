@@ -7,17 +7,15 @@ allows only one listener, so `appswitch run` must then use ptrace.
 from __future__ import annotations
 
 import errno
-import os
 import signal
 import socket
 from collections.abc import Iterator
-from contextlib import suppress
 
 from appswitch.launch import filter
 from appswitch.linux import libc
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.bpf import classic
-from appswitch.linux.process import forked
+from appswitch.linux.process import child
 from appswitch.linux.syscalls import seccomp
 
 _PR_GET_SECCOMP = 21
@@ -36,26 +34,19 @@ def find() -> frozenset[str] | None:
     """
     if libc.libc.prctl(_PR_GET_SECCOMP, 0, 0, 0, 0) <= 0:
         return None
-    read_fd, write_fd = os.pipe()
-    with open(read_fd, encoding="ascii") as pipe:
-        try:
-            if not (child := os.fork()):  # probe in a child, because a filter cannot be removed
-                forked.run_and_exit("the probe for another seccomp supervisor", lambda: _send_answer(write_fd))
-        finally:
-            os.close(write_fd)
-        report = pipe.read()
-    with suppress(ChildProcessError):  # the caller ignores SIGCHLD
-        os.waitpid(child, 0)
-    if not report:
-        raise OSError(errno.ETIMEDOUT, "the trial was killed, or got no answer")
-    return None if report.strip() == _NO_LISTENER else frozenset(report.split())
+    try:  # probe in a child, because a filter cannot be removed
+        report = child.run("the probe for another seccomp supervisor", _probe).data.decode()
+    except child.ChildFailed as failure:
+        failure.print()
+        raise OSError(errno.ETIMEDOUT, "the trial was killed, or got no answer") from None
+    return None if report == _NO_LISTENER else frozenset(report.split())
 
 
-def _send_answer(pipe: int) -> None:
+def _probe() -> child.ChildResult:
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
     answer = " ".join(_intercepted_calls()) if _listener_exists() else _NO_LISTENER
-    os.write(pipe, f"{answer}\n".encode())
+    return child.ChildResult(answer.encode())
 
 
 def _listener_exists() -> bool:

@@ -21,7 +21,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import storage
 from appswitch.linux.isolation import program_cgroup
 from appswitch.linux.network import proc_net
-from appswitch.linux.process import forked, procfs
+from appswitch.linux.process import child, procfs
 
 #: One program: the `_SAVED_FIELDS`, its network namespace (`net`), and the clock tick when it was recorded (`until`).
 #: A container's row also has the `_CONTAINER_FIELDS`, and `killed` once a switch has decided to kill it. If that must
@@ -182,23 +182,15 @@ def _records(run_dir: RunDir) -> list[Row]:
 
 def _records_in_child(run_dir: RunDir) -> list[Row]:
     """Call `_records` in a forked process. Returns an empty list if it fails, or crashes on a damaged table."""
-    read_fd, write_fd = os.pipe()
 
-    def send_records() -> None:
+    def read() -> child.ChildResult:
         faulthandler.disable()  # a crash is expected with such a file
-        os.close(read_fd)
-        with open(write_fd, "w", encoding="utf-8", errors="surrogatepass") as pipe:
-            json.dump(_records(run_dir), pipe)
+        return child.ChildResult(json.dumps(_records(run_dir)).encode())
 
-    if (child := os.fork()) == 0:
-        forked.run_and_exit("reading the previous switch's table", send_records)
-    os.close(write_fd)
-    with open(read_fd, encoding="utf-8", errors="surrogatepass") as pipe:
-        text = pipe.read()
-    os.waitpid(child, 0)
     try:
-        rows: list[Row] = json.loads(text)
-    except ValueError:
+        rows: list[Row] = json.loads(child.run("reading the previous switch's table", read).data)
+    except child.ChildFailed as failure:
+        failure.print()
         return []
     return rows
 

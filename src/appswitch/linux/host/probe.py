@@ -7,7 +7,6 @@ import json
 import os
 import socket
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -18,7 +17,7 @@ from appswitch.linux.features import FEATURES, left_out
 from appswitch.linux.host import privileges
 from appswitch.linux.isolation import landlock, namespace, namespace_calls
 from appswitch.linux.network import device
-from appswitch.linux.process import access, forked, pidfd, user
+from appswitch.linux.process import access, child, pidfd, user
 from appswitch.linux.sockets.sockopt import SO_PASSRIGHTS
 from appswitch.linux.syscalls import seccomp
 
@@ -38,41 +37,27 @@ def missing() -> dict[str, str]:
 
 def start() -> Callable[[], dict[str, str]]:
     """Start the probes of `missing`, and return a function that waits for their result. Raises OSError."""
-    child = _fork(_probe_all)
+    result = _start_in_child(_probe_all)
 
     def wait() -> dict[str, str]:
-        report = _result_of(*child)
+        report = result()
         return {features.ACCESS: features.PROBE_KILLED} if report is None else dict(report)
 
     return wait
 
 
-def _in_child(probe: Callable[[], object]) -> Any:
-    """Return what `probe` returns in a child process, or None if that is killed. The result travels as JSON."""
-    return _result_of(*_fork(probe))
+def _start_in_child(probe: Callable[[], object]) -> Callable[[], Any]:
+    """Start `probe` in a child process. The returned function gives its result, by JSON, or None if there is none."""
+    wait = child.start("a probe of the kernel", lambda: child.ChildResult(json.dumps(probe()).encode()))
 
+    def result() -> Any:
+        try:
+            return json.loads(wait().data)
+        except child.ChildFailed as failure:
+            failure.print()
+            return None
 
-def _fork(probe: Callable[[], object]) -> tuple[int, int]:
-    """Start `probe` in a child process. Return its pid, and the pipe on which it reports."""
-    read_fd, write_fd = os.pipe()
-
-    def send_result() -> None:
-        os.close(read_fd)
-        os.write(write_fd, json.dumps(probe()).encode())
-
-    pid = os.fork()
-    if pid == 0:
-        forked.run_and_exit("a probe of the kernel", send_result)
-    os.close(write_fd)
-    return pid, read_fd
-
-
-def _result_of(pid: int, read_fd: int) -> Any:
-    with open(read_fd, "rb") as pipe:
-        report = pipe.read()
-    with suppress(ChildProcessError):  # if the caller ignores SIGCHLD, it is already reaped
-        os.waitpid(pid, 0)
-    return json.loads(report) if report else None
+    return result
 
 
 def refused_namespace_calls() -> list[str]:
@@ -80,7 +65,7 @@ def refused_namespace_calls() -> list[str]:
 
     Each call is tried in a child process of its own, because a seccomp profile may kill the caller.
     """
-    return [name for name in namespace_calls.ALL if not _in_child(partial(_probe_namespace_call, name))]
+    return [name for name in namespace_calls.ALL if not _start_in_child(partial(_probe_namespace_call, name))()]
 
 
 def _probe_namespace_call(name: str) -> bool:

@@ -13,10 +13,12 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from appswitch.linux import libc
+from appswitch.linux.process import child
 from appswitch.linux.process.capabilities import NS_GET_USERNS, SIOCGSKNS
-from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 
 _TUNGETDEVNETNS = 0x54E3
+#: Seconds for the child of `socket_beside`, which a process in that namespace may stop.
+_CHILD_TIMEOUT = 30.0
 
 
 def of_process(pid: int, kind: str = "net") -> AbstractContextManager[None]:
@@ -43,23 +45,23 @@ def socket_beside(fd: int, family: int, kind: int = socket.SOCK_STREAM, protocol
     if _can_return():
         with of_socket(fd):
             return socket.socket(family, kind, protocol)
-    ours, theirs = socket.socketpair()
-    with ours, theirs, libc.closing_fd(fcntl.ioctl(fd, SIOCGSKNS)) as network:
-        if (child := os.fork()) == 0:
+
+    def create() -> child.ChildResult:
+        try:
             try:
-                try:
-                    libc.call("setns", network, 0)
-                except PermissionError:
-                    libc.call("setns", fcntl.ioctl(network, NS_GET_USERNS), 0)
-                    libc.call("setns", network, 0)
-                send_with_fds(theirs, b"\0", [socket.socket(family, kind, protocol).detach()])
-            except Exception as error:
-                theirs.send(str(error).encode())
-            finally:
-                os._exit(0)
-        theirs.close()
-        os.waitpid(child, 0)
-        cause, fds = receive_with_fds(ours, max_fds=1)
+                libc.call("setns", network, 0)
+            except PermissionError:
+                libc.call("setns", fcntl.ioctl(network, NS_GET_USERNS), 0)
+                libc.call("setns", network, 0)
+            return child.ChildResult(fds=[socket.socket(family, kind, protocol).detach()])
+        except OSError as error:
+            return child.ChildResult(str(error).encode())
+
+    with libc.closing_fd(fcntl.ioctl(fd, SIOCGSKNS)) as network:
+        try:
+            cause, fds = child.run("the child process", create, _CHILD_TIMEOUT)
+        except child.ChildFailed as failure:
+            cause, fds = failure.description.encode(), ()
     if not fds:
         raise OSError(errno.EPERM, f"cannot create a socket in another network namespace ({cause.decode()})")
     return socket.socket(fileno=fds[0])

@@ -9,17 +9,10 @@ from __future__ import annotations
 
 import errno
 import os
-import select
-import signal
 import stat
-import time
 
-from appswitch.linux import libc
 from appswitch.linux.isolation import mounts, untrusted
-from appswitch.linux.process import credentials, forked
-
-#: Follows the contents of a file that was read completely.
-_END_MARK = b"\0"
+from appswitch.linux.process import child, credentials
 
 
 def read_as(uid: int, path: str, max_size: int, timeout: float) -> bytes:
@@ -28,32 +21,23 @@ def read_as(uid: int, path: str, max_size: int, timeout: float) -> bytes:
     A child process reads it, because the user's file system may never answer. Raises OSError, also after `timeout`.
     """
     account = untrusted.account_of(uid)
-    readable, writable = os.pipe()
 
-    def copy() -> None:
-        os.dup2(writable, 0)
-        os.closerange(1, os.sysconf("SC_OPEN_MAX"))
+    def read() -> child.ChildResult:
         os.chdir("/")
         os.setgroups(account.groups)
         os.setresgid(account.gid, account.gid, account.gid)
         os.setresuid(uid, uid, uid)
         credentials.forbid_tracing()
-        # /proc/self would lead to root's environment and files.
-        with open(mounts.open_without_magic_links(mounts.AT_FDCWD, path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-            if stat.S_ISREG(os.fstat(file.fileno()).st_mode):
-                with open(0, "wb") as pipe:
-                    pipe.write(file.read(max_size) + _END_MARK)
+        # /proc/self would lead to root's environment and files. The file is left open, because close() may hang.
+        fd = mounts.open_without_magic_links(mounts.AT_FDCWD, path, os.O_RDONLY | os.O_NONBLOCK)
+        if not stat.S_ISREG(os.fstat(fd).st_mode):
+            raise ValueError("not a regular file")
+        with open(fd, "rb", closefd=False) as file:
+            return child.ChildResult(file.read(max_size))
 
-    with libc.closing_fd(readable):
-        with libc.closing_fd(writable):
-            if not (child := os.fork()):
-                forked.run_and_exit("the reader", copy, report=lambda _: None)
-        data, deadline = b"", time.monotonic() + timeout
-        while select.select([readable], [], [], max(0, deadline - time.monotonic()))[0]:
-            if not (chunk := os.read(readable, max_size)):
-                if not data.endswith(_END_MARK):
-                    raise PermissionError(errno.EACCES, f"user {uid} cannot read it", path)
-                return data.removesuffix(_END_MARK)
-            data += chunk
-    os.kill(child, signal.SIGKILL)  # it is not awaited, because even this may not end its wait
-    raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT), path)
+    try:
+        return child.run("the reader", read, timeout, keep=()).data
+    except child.ChildFailed:
+        raise PermissionError(errno.EACCES, f"user {uid} cannot read it", path) from None
+    except TimeoutError:
+        raise TimeoutError(errno.ETIMEDOUT, os.strerror(errno.ETIMEDOUT), path) from None

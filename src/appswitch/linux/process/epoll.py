@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 from appswitch.linux.arch import NR
 from appswitch.linux.libc import last_error, libc
-from appswitch.linux.process import forked
+from appswitch.linux.process import child
 
 _KCMP_FILE = 0
 _KCMP_EPOLL_TFD = 7
@@ -30,6 +30,8 @@ EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")  # pa
 #: Our descriptor numbers that `_borrow_number` must not use, because their files have record locks. Closing any
 #: descriptor of a file releases all of those (fcntl(2)).
 never_lent: set[int] = set()
+#: Seconds for the child that uses such a number in our place.
+_CHILD_TIMEOUT = 30.0
 _ALWAYS_READY = select.EPOLLOUT | select.EPOLLHUP
 #: epoll always reports these events, unless EPOLLONESHOT has fired.
 _IMPLICIT_EVENTS = select.EPOLLERR | select.EPOLLHUP
@@ -204,16 +206,18 @@ def _change_at_number(epoll: int, number: int, *changes: _Change) -> None:
         _borrow_number(epoll, number, changes)
         return
 
-    def change() -> None:
+    def change() -> child.ChildResult:
         try:
             _borrow_number(epoll, number, changes)
         except OSError as error:
-            os._exit(error.errno or errno.EIO)
+            return child.ChildResult(b"%d" % (error.errno or errno.EIO))
+        return child.ChildResult(b"0")
 
-    child = os.fork()
-    if child == 0:
-        forked.run_and_exit("changing an epoll", change, failure_code=errno.EIO)
-    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    try:
+        code = int(child.run("changing an epoll", change, _CHILD_TIMEOUT).data)
+    except child.ChildFailed as failure:
+        failure.print()
+        code = errno.EIO
     if code:
         raise OSError(code, os.strerror(code))
 

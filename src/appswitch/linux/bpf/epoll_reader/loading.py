@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import os
-import socket
-from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import features
-from appswitch.linux.process import forked
+from appswitch.linux.process import child
 
 NEEDS_ROOT = "it needs a switch that runs as root"
-_MAX_REPORT = 1024
 
 
 class LoadedReader(NamedTuple):
@@ -28,35 +25,27 @@ def load() -> LoadedReader:
     if os.geteuid() != 0:
         return LoadedReader(-1, NEEDS_ROOT)
     try:
-        report, fds = _ask_child()
+        report, fds = child.run("its test", _load_tested)
+    except child.ChildFailed as failure:
+        killed = "the process that tests it was killed: allow bpf(2) around the switch"
+        return LoadedReader(-1, failure.description or killed)
     except OSError as error:
-        return LoadedReader(-1, f"it could not be tested ({error.strerror}): run `appswitch up --upgrade`")
-    if fds:
-        os.set_inheritable(fds[0], False)
-        return LoadedReader(fds[0])
-    return LoadedReader(-1, report.decode() or "the process that tests it was killed: allow bpf(2) around the switch")
+        return LoadedReader(-1, _untested(error))
+    return LoadedReader(fds[0]) if fds else LoadedReader(-1, report.decode())
 
 
-def _ask_child() -> tuple[bytes, list[int]]:
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-    with ours:
-        with theirs:
-            if (pid := os.fork()) == 0:
-                forked.run_and_exit("its test", lambda: _report(theirs), lambda failure: theirs.send(failure.encode()))
-        try:
-            return socket.recv_fds(ours, _MAX_REPORT, 1)[:2]
-        finally:
-            with suppress(ChildProcessError):  # if the caller ignores SIGCHLD, it is already reaped
-                os.waitpid(pid, 0)
-
-
-def _report(channel: socket.socket) -> None:
+def _load_tested() -> child.ChildResult:
+    """Return the program, or the reason why there is none."""
     os.umask(0o022)  # cached bytecode must be readable by every user
     from appswitch.linux.bpf.epoll_reader import self_test
 
     try:
-        socket.send_fds(channel, [b"ok"], [self_test.load_tested()])
+        return child.ChildResult(fds=[self_test.load_tested()])
     except self_test.ReaderUnavailable as error:
-        channel.send(str(error).encode())
+        return child.ChildResult(str(error).encode())
     except OSError as error:
-        channel.send(f"it could not be tested ({error.strerror}): run `appswitch up --upgrade`".encode())
+        return child.ChildResult(_untested(error).encode())
+
+
+def _untested(error: OSError) -> str:
+    return f"it could not be tested ({error.strerror}): run `appswitch up --upgrade`"

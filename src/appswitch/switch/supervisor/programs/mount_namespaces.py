@@ -1,7 +1,7 @@
 """Runs a function in the mount namespaces of programs. It blocks, so the supervisor uses it in a forked process.
 
 A program decides what each path means in a namespace of its own making, and can make a lookup hang. So each namespace
-gets a child process with the rights of its creator and a timeout, which has no descriptor but a pipe for its errors.
+gets a child process with the rights of its creator and a timeout, which has no descriptor but a socket for its errors.
 """
 
 from __future__ import annotations
@@ -9,16 +9,16 @@ from __future__ import annotations
 import fcntl
 import logging
 import os
-import select
 import signal
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, suppress
-from typing import NamedTuple, NoReturn
+from functools import partial
+from typing import NamedTuple
 
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace, untrusted
 from appswitch.linux.isolation.program_cgroup import namespace_of
-from appswitch.linux.process import capabilities, credentials, procfs
+from appswitch.linux.process import capabilities, child, credentials, procfs
 from appswitch.linux.process.credentials import Credentials
 from appswitch.switch.registry import ProgramEntry
 
@@ -26,6 +26,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds that the work in one namespace may take.
 TIMEOUT = 10.0
+_MAX_ERRORS_SIZE = 4096
 
 Work = Callable[[ProgramEntry], Iterable[str]]
 """Does the work for a program, and returns a message for each part that has failed. It must follow no link."""
@@ -114,36 +115,23 @@ def _open_target(stack: ExitStack, pid: int, entry: ProgramEntry, seen: set[int]
 
 def _run_in(target: _Target, entry: ProgramEntry, work: Work) -> str:
     """Do the work in a child process, and return its errors, or "". Raises OSError if there can be no child."""
-    reader, writer = os.pipe()
-    with libc.closing_fd(reader):
-        with libc.closing_fd(writer):
-            if (child := os.fork()) == 0:
-                _run_child(target, entry, work, writer)
-        with libc.closing_fd(os.pidfd_open(child)) as pidfd:
-            exits = select.poll()
-            exits.register(pidfd, select.POLLIN)
-            if not exits.poll(TIMEOUT * 1000):
-                os.kill(child, signal.SIGKILL)  # it is not reaped, because a file system can delay its exit
-                return f"its files did not answer within {TIMEOUT:g} seconds"
-        _, status = os.waitpid(child, 0)
-        errors = os.read(reader, select.PIPE_BUF).decode(errors="replace")
-        return errors or ("the switch's process there was killed" if status else "")
+    try:
+        result = child.run("the work", partial(_work_inside, target, entry, work), TIMEOUT, keep=[target.mounts])
+    except TimeoutError:
+        return f"its files did not answer within {TIMEOUT:g} seconds"
+    except child.ChildFailed as failure:
+        return failure.description or "the switch's process there was killed"
+    return result.data.decode(errors="replace")
 
 
-def _run_child(target: _Target, entry: ProgramEntry, work: Work, pipe: int) -> NoReturn:
+def _work_inside(target: _Target, entry: ProgramEntry, work: Work) -> child.ChildResult:
     errors: list[str] = []
     try:
-        for fd in set(procfs.descriptors("self")) - {target.mounts, pipe}:
-            with suppress(OSError):  # the descriptor of the listing itself
-                os.close(fd)
         logging.disable()  # the handler would open the log by its path
         untrusted.enter_mounts(target.mounts, target.account)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
         signal.setitimer(signal.ITIMER_REAL, 2 * TIMEOUT)  # in case the parent dies
         errors += work(entry)
-    except BaseException as error:
+    except Exception as error:
         errors.append(f"{type(error).__name__}: {error}")
-    try:
-        os.write(pipe, "; ".join(errors).encode(errors="replace")[: select.PIPE_BUF])
-    finally:
-        os._exit(0)
+    return child.ChildResult("; ".join(errors).encode(errors="replace")[:_MAX_ERRORS_SIZE])
