@@ -9,24 +9,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from appswitch.model.capabilities import (
-    ADDED_IN_0_2,
-    ALLOW_LISTS,
-    DIRECT_DNS,
-    EGRESS_PROXY,
-    EXCLUSIVE_PORTS,
-    FORWARD,
-    FORWARDERS,
-    HEALTH_CUT,
-    HOST_PORTS,
-    IO_URING,
-    KERNEL_BIND,
-    RESTART_CALLS,
-    SANDBOX,
-    TRAP_EPOLL,
-    WAIT_IN_BACKGROUND,
-)
+from appswitch.model.capabilities import ADDED_IN_0_2, FORWARDERS
 from appswitch.model.capabilities import CURRENT as CURRENT
+from appswitch.model.options.program_spec import ProgramSpec
 
 
 def release(status: Mapping[str, Any]) -> str:
@@ -41,36 +26,16 @@ def from_status(status: Mapping[str, Any]) -> set[str]:
 
 def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
     """Map each option of a `register` request that not every switch supports to the capability that it needs."""
-    options = request["options"]
-    needed = {f"--{name.replace('_', '-')}": "health" for name in options if name.startswith("health")}
+    given = ProgramSpec.from_request(request).given
+    tags = request.get("tags") or ()
     # A Procfile implies --exclusive-ports, and must still start under a switch up to 0.4.0. `app up` warns instead.
-    is_part = any(tag.startswith("app.part=") for tag in request.get("tags") or ())
-    is_forwarder = options.get("health") == "reported" or "forward.localhost=machine" in (request.get("tags") or ())
-    for used, option, capability in (
-        (request["hostname"] is not None, "--hostname", "hostname"),
-        ("weight" in options, "--weight", "balancing"),
-        (options.get("balance") in ("least-connections", "hash"), f"--balance {options.get('balance')}", "balancing"),
-        (options.get("exclusive_ports") and not is_part, "--exclusive-ports", EXCLUSIVE_PORTS),
-        ("health_cut" in options, "--health-cut", HEALTH_CUT),
-        (is_forwarder, "parts with `outside`", FORWARDERS),
-        (options["at"], "--at", "gateways"),
-        (options.get("open"), "--open", "apps"),
-        (options.get("host_port"), "--host-port", HOST_PORTS),
-        (options.get("egress_allow"), "--egress-allow", ALLOW_LISTS),
-        (options.get("egress_audit"), "--egress-audit", ALLOW_LISTS),
-        (options.get("direct_dns"), "--direct-dns", DIRECT_DNS),
-        (options.get("sandbox"), "--sandbox", SANDBOX),
-        (options.get("forward"), "--forward", FORWARD),
-        (options.get("wait_in_background"), "--wait-in-background", WAIT_IN_BACKGROUND),
-        (str(options.get("egress_proxy", "none")).strip().lower() != "none", "--egress-proxy", EGRESS_PROXY),
-        (options.get("link"), "--link", "apps"),
-        (options.get("generator") == "ptrace", "--generator ptrace", "generators"),
-        (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),
-        (options.get("restart_calls") == "always", "--restart-calls always", RESTART_CALLS),
-        (options.get("trap_epoll") == "always", "--trap-epoll", TRAP_EPOLL),
-        (options.get("io_uring"), "--io-uring", IO_URING),
-        (options.get("egress") == "gateway", "--egress gateway", "gateways"),
-    ):
-        if used:
-            needed[option] = capability
+    if any(tag.startswith("app.part=") for tag in tags):
+        given.pop(ProgramSpec.exclusive_ports, None)
+    if str(given.get(ProgramSpec.egress_proxy)).strip().lower() == "none":
+        given.pop(ProgramSpec.egress_proxy, None)
+    needed = {field.usage(value): name for field, value in given.items() if (name := field.capability_for(value))}
+    if given.get(ProgramSpec.health) == "reported" or "forward.localhost=machine" in tags:
+        needed["parts with `outside`"] = FORWARDERS
+    if capability := needed.pop("--generator kernel", None):  # 0.3.0 has another generator of that name
+        needed["this version's --generator kernel"] = capability
     return needed

@@ -1,7 +1,9 @@
 """What a switch supports. It announces the same names to commands (`status`) and to the other hosts.
 
-Add a name for each feature that an older switch would ignore or misread.
+Add a name for each feature that an older switch would ignore or misread. An option of `run` brings its own.
 """
+
+from appswitch.model.options.program_spec import FIELDS
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
 OWNERS, RESERVATIONS, HOST_PORTS = "owners", "reservations", "host-ports"
@@ -11,42 +13,23 @@ FLEETS = "fleets"
 KERNEL_BIND = "kernel-bind"
 #: `--egress-allow` and `--egress-audit`, and `domain` in policies.
 ALLOW_LISTS, DOMAINS = "allow-lists", "domains"
-RESTART_CALLS = "restart-calls"
 #: Addresses that lead to one program of a name.
 INSTANCES = "instances"
 #: The relay says whether its host has the row of a new listener.
 ROW_QUERIES = "row-queries"
-EXCLUSIVE_PORTS = "exclusive-ports"
-EGRESS_PROXY = "egress-proxy"
-SANDBOX = "sandbox"
-FORWARD = "forward"
 EGRESS_REPORT = "egress-report"
-WAIT_IN_BACKGROUND = "wait-in-background"
 HOSTS_CACHE = "hosts-cache"
-HEALTH_CUT = "health-cut"
-DIRECT_DNS = "direct-dns"
 #: The tags, the health reports and the private ports of `appswitch forward`.
 FORWARDERS = "forwarders"
 #: `exclusive-ports = "cluster"` in an application file.
 CLUSTER_PORTS = "cluster-ports"
-TRAP_EPOLL = "trap-epoll"
-IO_URING = "io-uring"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
-_ADDED_IN_0_5 = (
-    EGRESS_PROXY,
-    RESTART_CALLS,
-    EXCLUSIVE_PORTS,
-    INSTANCES,
-    ROW_QUERIES,
-    SANDBOX,
-    FORWARD,
-    EGRESS_REPORT,
-)
-_ADDED_IN_0_6 = (WAIT_IN_BACKGROUND, HOSTS_CACHE)
-_ADDED_IN_0_7 = (HEALTH_CUT, DIRECT_DNS, FORWARDERS)
-_ADDED_IN_0_8 = (CLUSTER_PORTS, TRAP_EPOLL, IO_URING)
-CURRENT = (
+_ADDED_IN_0_5 = (INSTANCES, ROW_QUERIES, EGRESS_REPORT)
+_ADDED_IN_0_6 = (HOSTS_CACHE,)
+_ADDED_IN_0_7 = (FORWARDERS,)
+_ADDED_IN_0_8 = (CLUSTER_PORTS,)
+_OF_FEATURES = (
     *ADDED_IN_0_2,
     *_ADDED_IN_0_3,
     *_ADDED_IN_0_4,
@@ -55,6 +38,7 @@ CURRENT = (
     *_ADDED_IN_0_7,
     *_ADDED_IN_0_8,
 )
+CURRENT = tuple(dict.fromkeys([*_OF_FEATURES, *(name for field in FIELDS for name in field.capabilities)]))
 
 
 def of_host(announcement: object) -> frozenset[str]:

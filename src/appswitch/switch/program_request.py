@@ -21,9 +21,10 @@ from appswitch.model.options import (
     proxy_warnings,
     publication,
 )
-from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.options.proxy import Proxies, ProxyServer
 from appswitch.model.options.publication import GatewayPort
+from appswitch.text.annotated import fields_of
 from appswitch.text.number import whole
 from appswitch.trap.options import ALLOW, ALWAYS, DENY, KERNEL, NEVER, PTRACE, SECCOMP, UNIX, ProgramOptions, WaitFor
 
@@ -119,33 +120,22 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
     at = _gateway_names(spec.at)
     if not at and any(text.lower().endswith("/udp") for text in spec.expose):
         raise Refusal("--expose publishes UDP at gateways only: add --at gateways")
-    return ProgramOptions(
-        transport=spec.transport,
-        balance=spec.balance,
-        egress=spec.egress,
-        weight=spec.weight,
-        exclusive_ports=spec.exclusive_ports,
-        health=health.check_of(spec),
-        wait_for=tuple(map(_wait_for, spec.wait_for)),
-        wait_timeout=spec.wait_timeout,
-        health_cut=spec.health_cut if ProgramSpec.health_cut in spec.given else None,
-        wait_in_background=spec.wait_in_background,
-        expose=() if at else tuple(dict.fromkeys(map(exposure.parse, spec.expose))),
-        publish=_gateway_ports(spec.expose) if at else (),
-        at=at,
-        open=opening.check(map(opening.parse, spec.open)),
-        link=links.parse(spec.link),
-        egress_allow=_allow_list(spec.egress_allow) if _has_allow_list(spec) else "",
-        egress_audit=spec.egress_audit,
-        host_port=_host_ports(spec.host_port),
-        generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
-        restart_calls=spec.restart_calls,
-        sandbox=spec.sandbox,
-        forward=spec.forward,
-        direct_dns=spec.direct_dns,
-        trap_epoll=spec.trap_epoll if ProgramSpec.trap_epoll in spec.given else NEVER,
-        io_uring=spec.io_uring,
-    )
+    converted: dict[str, Any] = {
+        "health": health.check_of(spec),
+        "wait_for": tuple(map(_wait_for, spec.wait_for)),
+        "health_cut": spec.health_cut if ProgramSpec.health_cut in spec.given else None,
+        "expose": () if at else tuple(dict.fromkeys(map(exposure.parse, spec.expose))),
+        "publish": _gateway_ports(spec.expose) if at else (),
+        "at": at,
+        "open": opening.check(map(opening.parse, spec.open)),
+        "link": links.parse(spec.link),
+        "egress_allow": _allow_list(spec.egress_allow) if _has_allow_list(spec) else "",
+        "host_port": _host_ports(spec.host_port),
+        "generator": SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
+        "trap_epoll": spec.trap_epoll if ProgramSpec.trap_epoll in spec.given else NEVER,
+    }
+    as_parsed = (field.key for field in FIELDS if field.key in fields_of(ProgramOptions) and field.key not in converted)
+    return ProgramOptions(**{key: getattr(spec, key) for key in as_parsed}, **converted)
 
 
 def _has_allow_list(spec: ProgramSpec) -> bool:

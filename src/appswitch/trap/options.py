@@ -125,30 +125,25 @@ class ProgramOptions:
         return frozenset((*exposed, *opened, *published))
 
     def message(self) -> dict[str, Any]:
-        """Encode the options for a worker. Fields that a release up to 0.4.0 lacks are omitted at their default."""
-        message = {name: to_json(getattr(self, name)) for name in fields_of(ProgramOptions)}
-        if self.generator == SECCOMP:
-            del message["generator"]
-        if self.restart_calls == NEVER:
-            del message["restart_calls"]
-        if self.trap_epoll == NEVER:
-            del message["trap_epoll"]
-        if self.proxies == NO_PROXIES:
-            del message["proxies"]
-        if not self.forward:
-            del message["forward"]
-        if not self.wait_in_background:
-            del message["wait_in_background"]
-        if self.health_cut is None:
-            del message["health_cut"]
-        optional = {"open", "link", "host_port", "egress_allow", "egress_audit", "exclusive_ports", "sandbox"}
-        optional |= {"direct_dns", "outside_links", "io_uring"}
-        return {key: value for key, value in message.items() if value or key not in optional}
+        """Encode the options for a worker. Fields that an earlier release may lack are omitted at their default."""
+        values = {name: getattr(self, name) for name in fields_of(ProgramOptions)}
+        return {
+            name: to_json(value)
+            for name, value in values.items()
+            if name in _FIELDS_OF_0_2 or value != getattr(_DEFAULTS, name)
+        }
 
     @classmethod
     def from_message(cls, message: dict[str, Any]) -> ProgramOptions:
         kinds = fields_of(ProgramOptions)
         return cls(**{name: from_json(kinds.get(name), value) for name, value in message.items()})
+
+
+_DEFAULTS = ProgramOptions()
+_FIELDS_OF_0_2 = (
+    *("transport", "balance", "egress", "wait_for", "wait_timeout", "expose"),
+    *("weight", "health", "publish", "at"),
+)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 
 from appswitch.cluster.token import Token, encode
+from appswitch.model.options.program_spec import FIELDS
 from support import modes
+from support.needs import RELEASES
 from support.ports import quiet_ports
 from support.program import wait_until
 from support.released import Versions, keys, use
@@ -300,3 +302,12 @@ def test_settings(versions: Versions, tmp_path: Path) -> None:
         assert (was["code"], was["err"]) == (found["code"], found["err"]) == (0, "")
         known = {row["name"]: row for row in json.loads(found["out"])}
         assert [known[row["name"]] for row in json.loads(was["out"])] == json.loads(was["out"])
+
+
+@pytest.mark.parametrize("versions", RELEASES, indirect=True)
+def test_each_option_names_the_release_that_introduced_it(versions: Versions, request: pytest.FixtureRequest) -> None:
+    release = request.node.callspec.params["versions"]
+    offered = versions.play([], released=True)["commands"]["run"]["options"]
+    assert {field.flag for field in FIELDS if field.flag in offered} == {
+        field.flag for field in FIELDS if field.since <= release
+    }

@@ -12,7 +12,8 @@ from appswitch.features.containers.runtime.operations import _request_like
 from appswitch.features.containers.runtime.options import decide
 from appswitch.model.identity import Refusal
 from appswitch.model.options import run_arguments
-from appswitch.model.options.program_spec import FIELDS, ProgramSpec, Repeated
+from appswitch.model.options.fields import Repeated
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry

@@ -25,8 +25,8 @@ from appswitch.launch import confine, execution, peer_names, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.linux.isolation import apparmor_label
 from appswitch.model.capabilities import EGRESS_REPORT, HOSTS_CACHE
-from appswitch.model.options import run_arguments
-from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.options import program_spec, run_arguments
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
 from appswitch.model.sandbox.request import AppliedProfile, SandboxRequest
 
@@ -415,6 +415,17 @@ def _start_switch(run_dir: str) -> None:
         print_stderr(notice)
 
 
+def _option_groups() -> dict[str, str]:
+    """Return the options under each heading of the help. Those that only `run` itself reads come last."""
+    groups = {group: [field.flag for field in FIELDS if field.group == group] for group in program_spec.GROUPS}
+    groups[program_spec.IDENTITY] += ["--user"]
+    groups[program_spec.REACHING] += [_HOSTS_CACHE.name]
+    groups[program_spec.OUTSIDE] += [_PASSWORD_FILE, _REPORT.name]
+    groups[program_spec.SANDBOX] += [_PROFILE.name, *(option.name for option in sandbox_request.OPTIONS)]
+    groups[program_spec.COMPATIBILITY] += ["--trace"]
+    return {group: " ".join(flags) for group, flags in groups.items()}
+
+
 COMMAND = Command(
     "run",
     "[OPTIONS] [--] CMD [ARG]...",
@@ -507,21 +518,5 @@ Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be exe
         **dict.fromkeys(("-p", "--publish"), "to publish a port, use --expose, as in `--expose 8080:80`"),
         **dict.fromkeys(("-d", "--detach"), "to run a program in the background, end the command with `&`"),
     },
-    option_groups={
-        "Identity": "--name --ip --hostname --tag --user",
-        "Reaching other programs": (
-            "--wait-for --wait-timeout --wait-in-background --link --hosts-cache --host-port --transport"
-        ),
-        "Publishing ports": "--open --forward --expose --at",
-        "Load balancing and health": (
-            "--balance --weight --exclusive-ports --health --health-interval --health-timeout --health-failures "
-            "--health-successes --health-cut"
-        ),
-        "Outside connections": (
-            "--egress --egress-allow --egress-audit --egress-report --egress-proxy --egress-proxy-password-file "
-            "--direct-dns"
-        ),
-        "Sandbox": "--sandbox --profile --read --write --hide --home --leftovers --pass-env --env-prefix --workdir",
-        "Compatibility and debugging": "--generator --restart-calls --trap-epoll --allow-renames --io-uring --trace",
-    },
+    option_groups=_option_groups(),
 )

@@ -1,142 +1,29 @@
 """A program's options, declared once: the flags of `run`, a container's labels, and the `register` request.
 
-Every `appswitch run` imports this module, so whatever only validation needs is imported on use.
+The help, app.toml, the switch's capabilities and each option's checks follow from its declaration (`fields.Field`).
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any
 
-T = TypeVar("T")
-_NEVER = float("inf")
+from appswitch.model.options.fields import NEVER, Count, Duration, Field, Flag, OneOf, Repeated, Text, When
 
+if TYPE_CHECKING:
+    from appswitch.model.options.fields import Traits
 
-class Field(Generic[T]):
-    """A descriptor for one option, named `key` in requests and `option` in flags and labels. On a spec, its value."""
-
-    default: T
-    choices: tuple[str, ...] = ()
-
-    def __init__(self, metavar: str, help: str, option: str = "") -> None:
-        self.metavar, self.help, self.option = metavar, help, option
-
-    def __set_name__(self, owner: type, key: str) -> None:
-        self.key, self.option = key, self.option or key.replace("_", "-")
-        self.flag = f"--{self.option}"
-
-    @overload
-    def __get__(self, spec: None, owner: type) -> Self: ...
-    @overload
-    def __get__(self, spec: ProgramSpec, owner: type) -> T: ...
-    def __get__(self, spec: ProgramSpec | None, owner: type) -> Self | T:
-        if spec is None:
-            return self
-        try:
-            return self.parse(spec.given[self]) if self in spec.given else self.default
-        except ValueError as error:
-            from appswitch.model.identity import Refusal
-
-            raise Refusal(f"{self.flag} {error}") from None
-
-    def parse(self, given: object) -> T:
-        """Return the parsed value. Raises ValueError with a message that follows the option's name."""
-        raise NotImplementedError
-
-    def encode(self, given: object) -> object:
-        """Return the value as a request carries it."""
-        return given
-
-
-class Text(Field[str | None]):
-    default = None
-
-    def parse(self, given: object) -> str:
-        if not isinstance(given, str):
-            raise ValueError("is not a string in the request: use `appswitch run` of the same version")
-        return given
-
-
-class Repeated(Field[tuple[str, ...]]):
-    default = ()
-
-    def parse(self, given: object) -> tuple[str, ...]:
-        if not isinstance(given, list) or not all(isinstance(item, str) for item in given):
-            raise ValueError("is not a list of strings in the request: use `appswitch run` of the same version")
-        return tuple(given)
-
-
-class Flag(Field[bool]):
-    """An option without a value. Labels and files write it as true or false."""
-
-    default = False
-
-    def __init__(self, help: str) -> None:
-        super().__init__("", help)
-
-    def parse(self, given: object) -> bool:
-        if (word := str(given).strip().lower()) not in ("true", "false"):
-            raise ValueError(f"takes true or false, not {str(given)[:80]!r}")
-        return word == "true"
-
-
-class OneOf(Field[str]):
-    """An option that takes one of a fixed set of values. The first is the default."""
-
-    def __init__(self, metavar: str, help: str, choices: tuple[str, ...]) -> None:
-        super().__init__(metavar, help)
-        self.choices, self.default = choices, choices[0]
-
-    def parse(self, given: object) -> str:
-        if given not in self.choices:
-            raise ValueError(f"takes one of {', '.join(self.choices)}, not {str(given)[:80]!r}")
-        return str(given)
-
-
-class When(OneOf):
-    """An option that the switch decides by default. Alone it means `always`. Files may also write true or false."""
-
-    def __init__(self, help: str) -> None:
-        super().__init__("WHEN", help, ("auto", "always", "never"))
-
-    def parse(self, given: object) -> str:
-        return super().parse(self.encode(given))
-
-    def encode(self, given: object) -> object:
-        return {"": "always", "true": "always", "false": "never"}.get(str(given).strip().lower(), given)
-
-
-class Count(Field[int]):
-    def __init__(self, help: str, *, default: int, maximum: int) -> None:
-        super().__init__("N", f"{help} (default: {default})")
-        self.default, self.maximum = default, maximum
-
-    def parse(self, given: object) -> int:
-        from appswitch.text.number import whole
-
-        if (number := whole(str(given).strip(), 1, self.maximum)) is None:
-            raise ValueError(f"takes a whole number from 1 to {self.maximum}, not {str(given)[:80]!r}")
-        return number
-
-
-class Duration(Field[float]):
-    def __init__(self, help: str, *, default: float, limits: tuple[float, float]) -> None:
-        shown = "never" if default == _NEVER else f"{default:g}s"
-        super().__init__("TIME", f"{help} (default: {shown})")
-        self.default, self.limits = default, limits
-
-    def parse(self, given: object) -> float:
-        from appswitch.text import duration
-
-        return duration.parse(str(given), *self.limits)
-
-    def encode(self, given: object) -> object:
-        from appswitch.text import duration
-
-        try:
-            return duration.decimal(self.parse(given))
-        except ValueError:
-            return given  # the switch reports it
+IDENTITY, REACHING, PUBLISHING, BALANCING, OUTSIDE, SANDBOX, COMPATIBILITY = GROUPS = (
+    "Identity",
+    "Reaching other programs",
+    "Publishing ports",
+    "Load balancing and health",
+    "Outside connections",
+    "Sandbox",
+    "Compatibility and debugging",
+)
+#: Only a container's first program has ports and a health check.
+_HEALTH_CHECK: Traits = {"group": BALANCING, "since": "0.2.0", "needs": "health", "inherited": False, "harmless": True}
 
 
 class ProgramSpec:
@@ -145,73 +32,234 @@ class ProgramSpec:
     `switch.program_request` checks names, addresses, and how the options combine.
     """
 
-    name = Text("NAME", "the program's name, by which others reach it")
-    ip = Text("VIP", "its virtual IPv4 or IPv6 address (default: derived from the name)")
-    hostname = Text("NAME", "its own hostname, by which others reach this instance (default: --name)")
-    tags = Repeated("KEY=VALUE", "add a tag; programs with `group` tags must share a value to connect", option="tag")
-    balance = OneOf(
-        "METHOD",
-        "load balancing: round-robin or random, which prefer this host's instances; spread, least-connections or "
-        "hash, across all hosts",
-        ("round-robin", "random", "spread", "least-connections", "hash"),
+    name = Text("NAME", "the program's name, by which others reach it", group=IDENTITY, since="0.1.0")
+    ip = Text(
+        "VIP",
+        "its virtual IPv4 or IPv6 address (default: derived from the name)",
+        group=IDENTITY,
+        since="0.1.0",
+        inherited=False,
     )
-    weight = Count("its share of its service's connections, 1 to 1000", default=1, maximum=1000)
-    exclusive_ports = Flag("share no port with other programs of its name on this host: the second gets EADDRINUSE")
-    health = Text(
-        "CHECK", "health check; it gets no new clients while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND"
+    hostname = Text(
+        "NAME",
+        "its own hostname, by which others reach this instance (default: --name)",
+        group=IDENTITY,
+        since="0.2.0",
+        inherited=False,
+        has_label=False,
+        needs_python=True,
     )
-    health_interval = Duration("interval between health checks", default=5.0, limits=(0.1, 3600))
-    health_timeout = Duration("timeout of a health check, at most the interval", default=2.0, limits=(0.1, 3600))
-    health_failures = Count("consecutive failures that make it unhealthy", default=3, maximum=100)
-    health_successes = Count("consecutive passes that make it healthy again", default=2, maximum=100)
-    health_cut = Duration(
-        "close its incoming connections once it has been unhealthy this long, if another instance is healthy",
-        default=_NEVER,
-        limits=(0, 86400),
+    tags = Repeated(
+        "KEY=VALUE",
+        "add a tag; programs with `group` tags must share a value to connect",
+        option="tag",
+        group=IDENTITY,
+        since="0.1.0",
+        has_label=False,
+    )
+
+    wait_for = Repeated(
+        "NAME[:PORT]",
+        "make its connections to this service wait until it is up",
+        group=REACHING,
+        since="0.1.0",
+        harmless=True,
+    )
+    wait_timeout = Duration(
+        "timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400), group=REACHING, since="0.1.0", harmless=True
+    )
+    wait_in_background = Flag(
+        "with --wait-for, let a non-blocking connect() return at once, and complete later",
+        group=REACHING,
+        since="0.6.0",
+        harmless=True,
+    )
+    link = Repeated(
+        "ALIAS=NAME",
+        "make ALIAS resolve as NAME does, for this program only",
+        group=REACHING,
+        since="0.3.0",
+        needs="apps",
+    )
+    host_port = Repeated(
+        "PORT|all",
+        "let it connect to this TCP port of the machine's own localhost, or to all",
+        group=REACHING,
+        since="0.4.0",
+        needs="host-ports",
+        inherited=False,
+        has_label=False,
     )
     transport = OneOf(
         "KIND",
         "how it connects on this host: tcp; unix, which is faster, but makes some programs lose data; or auto, which "
         "is TCP unless the other side asks for unix (default: as `up --transport`)",
         ("auto", "tcp", "unix"),
+        group=REACHING,
+        since="0.1.0",
+        harmless=True,
     )
-    wait_for = Repeated("NAME[:PORT]", "make its connections to this service wait until it is up")
-    wait_timeout = Duration("timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400))
-    wait_in_background = Flag("with --wait-for, let a non-blocking connect() return at once, and complete later")
-    expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")
-    at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
-    open = Repeated("[HOSTPORT:]PORT", "serve its port as http://NAME.localhost:HOSTPORT, for this host only")
-    forward = Flag("offer each TCP port that it listens on at this machine's localhost, to its own user only")
-    link = Repeated("ALIAS=NAME", "make ALIAS resolve as NAME does, for this program only")
-    sandbox = Flag("confine it to the current folder, and close the network except for --egress-allow")
+
+    open = Repeated(
+        "[HOSTPORT:]PORT",
+        "serve its port as http://NAME.localhost:HOSTPORT, for this host only",
+        group=PUBLISHING,
+        since="0.3.0",
+        needs="apps",
+        inherited=False,
+    )
+    forward = Flag(
+        "offer each TCP port that it listens on at this machine's localhost, to its own user only",
+        group=PUBLISHING,
+        since="0.5.0",
+        inherited=False,
+        has_label=False,
+        in_app_file=False,
+    )
+    expose = Repeated(
+        "[[ADDRESS:]HOSTPORT:]PORT",
+        "publish its port at a port of this host",
+        group=PUBLISHING,
+        since="0.1.0",
+        inherited=False,
+    )
+    at = Repeated(
+        "gateways|HOST",
+        "publish at all gateways, or at this one, instead of this host",
+        group=PUBLISHING,
+        since="0.2.0",
+        needs="gateways",
+        inherited=False,
+    )
+
+    balance = OneOf(
+        "METHOD",
+        "load balancing: round-robin or random, which prefer this host's instances; spread, least-connections or "
+        "hash, across all hosts",
+        ("round-robin", "random", "spread", "least-connections", "hash"),
+        group=BALANCING,
+        since="0.1.0",
+        needs={"least-connections": "balancing", "hash": "balancing"},
+        harmless=True,
+    )
+    weight = Count(
+        "its share of its service's connections, 1 to 1000",
+        default=1,
+        maximum=1000,
+        group=BALANCING,
+        since="0.2.0",
+        needs="balancing",
+        harmless=True,
+    )
+    exclusive_ports = Flag(
+        "share no port with other programs of its name on this host: the second gets EADDRINUSE",
+        group=BALANCING,
+        since="0.5.0",
+        harmless=True,
+    )
+    health = Text(
+        "CHECK",
+        "health check; it gets no new clients while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND",
+        **_HEALTH_CHECK,
+    )
+    health_interval = Duration("interval between health checks", default=5.0, limits=(0.1, 3600), **_HEALTH_CHECK)
+    health_timeout = Duration(
+        "timeout of a health check, at most the interval", default=2.0, limits=(0.1, 3600), **_HEALTH_CHECK
+    )
+    health_failures = Count("consecutive failures that make it unhealthy", default=3, maximum=100, **_HEALTH_CHECK)
+    health_successes = Count("consecutive passes that make it healthy again", default=2, maximum=100, **_HEALTH_CHECK)
+    health_cut = Duration(
+        "close its incoming connections once it has been unhealthy this long, if another instance is healthy",
+        default=NEVER,
+        limits=(0, 86400),
+        group=BALANCING,
+        since="0.7.0",
+        inherited=False,
+        harmless=True,
+    )
+
     egress = OneOf(
         "RULE",
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
         ("allow", "gateway", "deny"),
+        group=OUTSIDE,
+        since="0.1.0",
+        needs={"gateway": "gateways"},
     )
     egress_allow = Repeated(
-        "DEST[:PORTS]", "allow only these outside destinations: a name, *.name, an address, a range, or @FILE"
+        "DEST[:PORTS]",
+        "allow only these outside destinations: a name, *.name, an address, a range, or @FILE",
+        group=OUTSIDE,
+        since="0.4.0",
+        needs="allow-lists",
     )
-    egress_audit = Flag("allow every outside destination, and record those that --egress-allow would deny")
+    egress_audit = Flag(
+        "allow every outside destination, and record those that --egress-allow would deny",
+        group=OUTSIDE,
+        since="0.4.0",
+        needs="allow-lists",
+    )
     egress_proxy = Text(
-        "URL", "connect to the outside through this HTTP proxy, or `none` (default with a list: as `up --egress-proxy`)"
+        "URL",
+        "connect to the outside through this HTTP proxy, or `none` (default with a list: as `up --egress-proxy`)",
+        group=OUTSIDE,
+        since="0.5.0",
+        inherited=False,
+        in_app_file=False,
     )
-    direct_dns = Flag("let it query outside DNS servers itself; by default the switch answers in their place")
-    host_port = Repeated("PORT|all", "let it connect to this TCP port of the machine's own localhost, or to all")
-    allow_renames = Flag("let it move files between folders inside a Landlock sandbox; it then cannot mount anything")
-    io_uring = Flag("let it use io_uring; a ring can connect, accept and send only with --generator kernel")
+    direct_dns = Flag(
+        "let it query outside DNS servers itself; by default the switch answers in their place",
+        group=OUTSIDE,
+        since="0.7.0",
+    )
+
+    sandbox = Flag(
+        "confine it to the current folder, and close the network except for --egress-allow",
+        group=SANDBOX,
+        since="0.5.0",
+        inherited=False,
+        has_label=False,
+        in_app_file=False,
+    )
+
     generator = OneOf(
         "KIND",
         "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",
         ("auto", "seccomp", "ptrace", "kernel"),
+        group=COMPATIBILITY,
+        since="0.3.0",
+        needs={"ptrace": "generators", "kernel": "kernel-bind"},
+        inherited=False,
     )
     restart_calls = OneOf(
         "WHEN",
         "restart trapped calls that a signal interrupts: auto (where that is likely), always or never",
         ("auto", "always", "never"),
+        group=COMPATIBILITY,
+        since="0.5.0",
+        needs={"always": "restart-calls"},
+        harmless=True,
     )
     trap_epoll = When(
-        "trap epoll_ctl(), so that large servers connect quickly without root: auto (for nginx), always or never"
+        "trap epoll_ctl(), so that large servers connect quickly without root: auto (for nginx), always or never",
+        group=COMPATIBILITY,
+        since="0.8.0",
+        needs={"always": "trap-epoll"},
+        harmless=True,
+    )
+    allow_renames = Flag(
+        "let it move files between folders inside a Landlock sandbox; it then cannot mount anything",
+        group=COMPATIBILITY,
+        since="0.5.0",
+        needs="",
+        inherited=False,
+        has_label=False,
+        needs_python=True,
+    )
+    io_uring = Flag(
+        "let it use io_uring; a ring can connect, accept and send only with --generator kernel",
+        group=COMPATIBILITY,
+        since="0.8.0",
     )
 
     def __init__(self, given: Mapping[Field[Any], object]) -> None:

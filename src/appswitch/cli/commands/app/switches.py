@@ -20,7 +20,8 @@ from appswitch.features.apps.host_ports import in_use
 from appswitch.features.apps.plan import Plan
 from appswitch.launch import confine
 from appswitch.model.apps.focus import MAX_REMEMBERED
-from appswitch.model.capabilities import CLUSTER_PORTS, EXCLUSIVE_PORTS, HOST_PORTS, SANDBOX
+from appswitch.model.capabilities import CLUSTER_PORTS, HOST_PORTS
+from appswitch.model.options.program_spec import ProgramSpec
 
 
 def is_named(values: Values) -> bool:
@@ -65,13 +66,13 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
     usable = (copy.run_dir.path for copy, record in (*running, *neighbors) if not discovery.is_cut_off(copy, record))
     with find_or_start_switch(next(usable, values.one("--run-dir"))) as switch:
         needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
-        needed |= {"--sandbox": SANDBOX} if plan.sandbox else {}
+        needed |= {"--sandbox": ProgramSpec.sandbox.capability_for(True)} if plan.sandbox else {}
         if any(part.is_exclusive_in_cluster for part in plan.parts.values()):
             needed['exclusive-ports = "cluster"'] = CLUSTER_PORTS
         client.require(switch.run_dir, needed)
         if any(part.has_exclusive_ports for part in plan.parts.values()):
             try:
-                client.require(switch.run_dir, {"exclusive ports": EXCLUSIVE_PORTS})
+                client.require(switch.run_dir, {"exclusive ports": ProgramSpec.exclusive_ports.capability_for(True)})
             except client.Unsupported:
                 warn(
                     "the running switch is too old for exclusive ports, so parts that take the same port share it: run "

@@ -21,7 +21,8 @@ from appswitch.features.apps.file.document import (
 )
 from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.options import host_ports
-from appswitch.model.options.program_spec import FIELDS, Flag, ProgramSpec, Repeated, When
+from appswitch.model.options.fields import Flag, Repeated, When
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.policy.document.positions import Positions
 from appswitch.text import duration, toml_errors
 from appswitch.text.similar import similar_names
@@ -29,8 +30,7 @@ from appswitch.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE, OUTSIDE)
 #: A file cannot choose its own sandbox or proxy, because a confined program can edit it. The focus forwards ports.
-_WITHOUT_KEY = (ProgramSpec.sandbox, ProgramSpec.egress_proxy, ProgramSpec.forward)
-_OPTIONS = {field.option: field for field in FIELDS if field not in _WITHOUT_KEY}
+_OPTIONS = {field.option: field for field in FIELDS if field.in_app_file}
 _PART_KEYS = (
     *_KINDS,
     "needs",

@@ -45,8 +45,9 @@ from appswitch.model.address import pack
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options import host_ports
+from appswitch.model.options.fields import Flag, Repeated
 from appswitch.model.options.links import for_part
-from appswitch.model.options.program_spec import FIELDS, Flag, ProgramSpec, Repeated
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.switch.program_request import check_request
 from appswitch.text.similar import similar_names
 

@@ -18,18 +18,13 @@ from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.plan import Plan
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list, host_ports
+from appswitch.model.options.program_spec import FIELDS
 
 NAME = "name"
 ALLOW = "egress-allow"
 HOST_PORT = "host-port"
 #: The options of `run` that give a program nothing. Any other is a permission, including those of future versions.
-_HARMLESS = frozenset(
-    {
-        *("health", "health-interval", "health-timeout", "health-failures", "health-successes", "health-cut"),
-        *("balance", "weight", "exclusive-ports", "transport", "restart-calls", "trap-epoll"),
-        *("wait-for", "wait-timeout", "wait-in-background"),
-    }
-)
+_HARMLESS = frozenset(field.option for field in FIELDS if field.harmless)
 
 
 class Permission(NamedTuple):

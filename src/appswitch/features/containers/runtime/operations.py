@@ -68,7 +68,7 @@ from appswitch.model.containers import detours, namespace_changes
 from appswitch.model.containers.container import POD, Container, grantee
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.options import links, proxy_variables
-from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.serving import draining
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry
@@ -435,26 +435,17 @@ class _RuntimeCall:
 def _request_like(entry: ProgramEntry) -> wire.Message:
     """Return the request for an exec in the entry's container. It inherits neither ports nor the health check."""
     options = entry.options
-    given: dict[Any, object] = {
+    converted: dict[Any, object] = {
         ProgramSpec.name: entry.identity.name,
         ProgramSpec.tags: entry.record()["tags"],
-        ProgramSpec.transport: options.transport,
-        ProgramSpec.balance: options.balance,
-        ProgramSpec.weight: options.weight,
-        ProgramSpec.exclusive_ports: options.exclusive_ports or None,
-        ProgramSpec.restart_calls: options.restart_calls,
-        ProgramSpec.trap_epoll: options.trap_epoll,
-        ProgramSpec.io_uring: options.io_uring or None,
-        ProgramSpec.egress: options.egress,
         ProgramSpec.egress_allow: [options.egress_allow] if options.egress_allow else [],
-        ProgramSpec.egress_audit: options.egress_audit or None,
-        ProgramSpec.direct_dns: options.direct_dns or None,
         ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
-        ProgramSpec.wait_in_background: options.wait_in_background or None,
         ProgramSpec.link: links.as_texts(options.link, options.outside_links),
     }
-    return ProgramSpec(given).request()
+    inherited = (field for field in FIELDS if field.inherited)
+    given = {field: converted[field] if field in converted else getattr(options, field.key) for field in inherited}
+    return ProgramSpec({field: value for field, value in given.items() if value is not False}).request()
 
 
 def _own_files(notes: BundleNotes, config: Document, folder: str) -> tuple[BundleNotes, list[Document]]:

@@ -22,24 +22,16 @@ from appswitch.model.containers.container import POD
 from appswitch.model.containers.engine_tags import as_label
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options import health, proxy
-from appswitch.model.options.program_spec import FIELDS, ProgramSpec, Repeated
+from appswitch.model.options.fields import Repeated
+from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.policy import groups
 from appswitch.text import duration
 from appswitch.text.number import whole
 
 _PREFIX, _TAG = "appswitch.", "tag."
-#: Tags have one label each, the engine sets the hostname and the files, and the machine's localhost is not for
-#: containers.
-_WITHOUT_LABEL = (
-    ProgramSpec.tags,
-    ProgramSpec.hostname,
-    ProgramSpec.sandbox,
-    ProgramSpec.allow_renames,
-    ProgramSpec.host_port,
-    ProgramSpec.forward,
-)
-#: The fields that a label of the same name sets.
-_LABELS = {field.option: field for field in FIELDS if field not in _WITHOUT_LABEL}
+#: The fields that a label of the same name sets. Tags have one label each, the engine sets the hostname and the files,
+#: and the machine's localhost is not for containers.
+_LABELS = {field.option: field for field in FIELDS if field.has_label}
 _KEYS = (*_LABELS, "ports", "drain", "path")
 #: The keys whose empty value could be mistaken for "nothing", each with a value that restricts.
 _RESTRICTING = {"egress-allow": "none", "egress": "deny", "ports": "none", _TAG + groups.GROUP: "NAME"}

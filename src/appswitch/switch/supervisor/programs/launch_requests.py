@@ -112,18 +112,15 @@ class LaunchRequests:
         run_dirs = {_text(request.run_dir), *values.all(RUN_DIR.name)}
         if not guessed_right or run_dirs != {self._run_dir.path}:
             raise SwitchError("the arguments may mean another switch")
-        if (
-            spec.hostname is not None
-            or run_arguments.health_command(spec) is not None
-            or run_arguments.reports_health(spec)
-        ):
-            raise SwitchError("the launcher supports neither --hostname nor health commands")
+        for field in spec.given:
+            if field.needs_python:
+                raise SwitchError(f"the launcher does not support {field.flag}")
+        if run_arguments.health_command(spec) is not None or run_arguments.reports_health(spec):
+            raise SwitchError("the launcher does not support health commands")
         if values.flag("--workdir"):
             raise SwitchError("the launcher does not support --workdir")
         if values.one("--leftovers") == sandbox_request.STOP:
             raise SwitchError("the launcher does not support --leftovers stop")
-        if spec.allow_renames:
-            raise SwitchError("the launcher does not support --allow-renames")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
             raise SwitchError("the launcher supports only seccomp")
         registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))
