@@ -27,11 +27,12 @@ _RESOLVED_UPSTREAMS_PATH = "/run/systemd/resolve/resolv.conf"
 _RESOLVED_ADDRESS, _RESOLVED_SOCKET = b"127.0.0.53", b": 3500007F:0035 "
 #: Seconds for which the choice between the two files is kept.
 _CHOICE_LIFETIME = 2.0
-#: The search domain between ours and the host's (`search_end.py`). No label of a program's name begins with `_`.
-MARKER_DOMAIN = f"_search.{DOMAIN}"
+#: The search domains between ours and the host's (`search_end.py`). No label of a program's name begins with `_`.
+FIRST_MARKER, SECOND_MARKER = MARKERS = f"_end1.{DOMAIN}", f"_end2.{DOMAIN}"
 MAX_SERVERS = 3  # MAXNS of <resolv.h>
 MAX_TIMEOUT = 30  # RES_MAXRETRANS
 _MAX_SEARCH_LINE = 254  # musl ignores a longer line
+_MAX_SEARCH_DOMAINS = 8  # dig and host ignore further ones
 
 Server = tuple[int, tuple[Any, ...]]
 """An address family and a socket address of that family."""
@@ -118,7 +119,14 @@ def search_domains(host: ResolvConf, hostname: str) -> list[str]:
 def outside_domains(search: Sequence[str]) -> list[str]:
     """Return the domains of a search list that may lead to a stranger, in lower case and without a final dot."""
     domains = dict.fromkeys(domain.lower().rstrip(".") for domain in search)
-    return [domain for domain in domains if domain not in ("", DOMAIN, MARKER_DOMAIN)]
+    return [domain for domain in domains if domain not in ("", DOMAIN, *MARKERS)]
+
+
+def has_markers(search: Sequence[str]) -> bool:
+    """Return whether `compose` puts the markers before these domains: if they are of use, and displace none."""
+    domains = [DOMAIN, *MARKERS, *search]
+    fits = len(domains) <= _MAX_SEARCH_DOMAINS and len(_search_line(domains)) <= _MAX_SEARCH_LINE
+    return fits and bool(outside_domains(search))
 
 
 def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> str:
@@ -127,9 +135,7 @@ def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> st
     The domain of `hostname` is listed explicitly if it applies, because our `search` line disables that default.
     """
     outside = search_domains(host, hostname)
-    search = _search_line([domain, MARKER_DOMAIN, *outside])
-    if not outside_domains(outside) or len(search) > _MAX_SEARCH_LINE:
-        search = _search_line([domain, *outside])
+    search = _search_line([domain, *(MARKERS if has_markers(outside) else ()), *outside])
     return "\n".join([f"nameserver {nameserver}", search, *host.options]) + "\n"
 
 

@@ -1,18 +1,23 @@
 """Ends a resolver's search at one of our names, also if that name lacks the type that was asked for. It does no I/O.
 
 After an empty answer for `db.appswitch`, most resolvers try the host's next search domain, and `db.corp.example` may be
-a stranger. That query looks exactly like a lookup of the full name, which must succeed. Two things tell them apart:
+a stranger. That query looks exactly like a lookup of the full name, which must succeed. So the programs' search list
+has two *markers* between our domain and the host's, which only such a search reaches with one of our names:
 
-- glibc stops at any answer that has a record. So an empty answer for an address gets a CNAME (`with_cname`).
-- Go and c-ares stop only at an address. So the programs' search list has a marker before the host's domains. A
-  query below it shows that a search is under way, and announces the queries that follow (`AnnouncedQueries`).
+1. glibc stops at any answer that has a record. So the answer at the first marker has a CNAME (`with_cname`).
+2. Go and c-ares stop only at an address. Their query at the second marker announces those that follow
+   (`AnnouncedQueries`), and the switch answers these itself.
+
+Where the list has no markers, as in the file of a container's engine, the name's own empty answer gets the CNAME.
 """
 
 from __future__ import annotations
 
+import struct
 from collections.abc import Hashable, Sequence
 
 from appswitch.dns import message as dns
+from appswitch.dns import upstream
 from appswitch.dns.answers import SAME_NAME_LABEL, TTL
 from appswitch.limits.bounded_dict import BoundedDict
 
@@ -41,6 +46,32 @@ def with_cname(answer: bytes) -> bytes:
     cname = dns.record(to_question, dns.CNAME, TTL, dns.name([SAME_NAME_LABEL])[:-1] + to_question)
     # The later records point only into the question, so they may move.
     return dns.HEADER.pack(ident, flags, questions, 1, *others) + answer[dns.HEADER.size : end] + cname + answer[end:]
+
+
+def empty_answer(query: bytes, code: int) -> bytes:
+    """Return a negative answer that nobody may cache, for a well-formed query of a name with several labels.
+
+    It has an SOA record with a TTL of 0, because Unbound keeps an answer without one for some seconds.
+    """
+    response = dns.error(query, code)
+    ident, flags, questions, _, _, additional = dns.HEADER.unpack_from(response)
+    labels, _, _, end = dns.question(response)
+    parent = dns.pointer(dns.HEADER.size + 1 + len(labels[0]))
+    soa = dns.record(parent, dns.SOA, 0, parent + parent + struct.pack("!5I", 1, 60, 60, 60, 0))
+    header = dns.HEADER.pack(ident, flags | dns.AA, questions, 0, 1, additional)
+    return header + response[dns.HEADER.size : end] + soa + response[end:]
+
+
+def without_ttls(answer: bytes) -> bytes:
+    """Return an answer with each TTL set to 0."""
+    try:
+        offsets = upstream.read(answer).ttl_offsets
+    except dns.MalformedDns:
+        return answer
+    changed = bytearray(answer)
+    for offset in offsets:
+        changed[offset : offset + 4] = bytes(4)
+    return bytes(changed)
 
 
 def short_names(name: str, domains: Sequence[str]) -> list[str]:

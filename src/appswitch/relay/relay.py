@@ -130,7 +130,7 @@ class Relay:
             self._containers.dns_steps,
             virtual_range,
         )
-        self._dns = DnsServer(loop, table, stats, self._programs, self._queries, run_dir)
+        self._dns = DnsServer(loop, table, stats, self._programs, self._queries, self._interception, run_dir)
 
         self._restart = Restart(self._programs, self._udp, self._dns, self._kept)
         self._shortage = ShortageRecovery(loop.call_later, log, self._exit_for_restart)

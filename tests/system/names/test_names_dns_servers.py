@@ -104,6 +104,15 @@ def test_repeated_answers_end_when_the_server_starts_and_do_not_return_while_it_
     assert ask(client, address) == INTERCEPTED
 
 
+def test_a_connection_that_the_switch_has_taken_ends_when_the_server_starts(internet, server_on, client_on):
+    client = client_on(internet[0])
+    client("early = connected('100.64.53.3', 53); query = question(['git', 'test'])")
+    exchange = "early.send(len(query).to_bytes(2) + query) and len(early.recv(4096))"
+    assert client(exchange) > 0
+    server_on(internet[0], "tardy", ip="100.64.53.3")
+    assert (client(exchange), ask(client, "100.64.53.3")) == (0, REACHED)
+
+
 def test_a_client_waits_for_its_server(internet, server_on, client_on):
     client = client_on(internet[0], options=["--wait-for=late:53", "--wait-in-background"])
     client("sock = socket.socket(); sock.setblocking(False); sock.connect_ex(('late', 53))")

@@ -9,6 +9,7 @@ import shutil
 import pytest
 
 from support import modes
+from support.internet import RESOLVER
 from support.needs import need
 from system.grants.world import denials, world
 from system.names.ending import await_held, run_to_end
@@ -91,7 +92,7 @@ def test_an_allow_list_denies_no_step_of_such_a_search(internet, resolver_progra
     assert results(internet[0], resolver_program(library), "6:db", "6:other", options=options) == ["none", "none"]
     denied = {name for name, _ in denials(internet[0], f"listed-{library}")}
     assert "other.corp.test" in denied
-    assert not [name for name in denied if name.startswith("db") or "_search" in name]
+    assert not [name for name in denied if name.startswith("db") or "_end" in name]
 
 
 def test_a_search_for_another_type_ends_too(internet):
@@ -99,5 +100,26 @@ def test_a_search_for_another_type_ends_too(internet):
         return results(internet[0], need("dig"), "+short", *arguments)
 
     internet.asked.clear()
-    assert answer("+search", "_ldap._tcp.db", "SRV") == answer("db", "AAAA") == []
+    assert answer("+search", "_ldap._tcp.db", "SRV") == []
     assert internet.asked == []
+
+
+def test_a_query_for_the_name_itself_gets_no_cname(internet):
+    assert results(internet[0], need("dig"), "+short", "db", "AAAA", "db.appswitch", "AAAA") == []
+
+
+def test_no_client_may_cache_the_answer_that_a_search_must_not_find(internet):
+    found = results(internet[0], need("dig"), "+noall", "+answer", "db.corp.test", "AAAA", "db.corp.test", "A")
+    [ttl_of_missing_family, ttl_of_other] = (int(line.split()[1]) for line in found)
+    assert (ttl_of_missing_family, ttl_of_other > 0) == (0, True)
+
+
+@pytest.mark.security
+def test_glibc_stops_although_a_long_search_list_has_no_room_for_the_markers(appswitch_command, resolver_program):
+    with world(appswitch_command) as internet:
+        [host] = internet
+        internet.records["*.corp.test"] = [STRANGER6]
+        host.resolv_conf.write_text(f"nameserver {RESOLVER}\nsearch a.test b.test c.test d.test e.test corp.test\n")
+        host.up()
+        found = results(host, resolver_program("glibc"), "6:db", "6:db.corp.test", options=["--name=db"])
+        assert found == ["none", f"db.corp.test {STRANGER6}"]

@@ -21,25 +21,27 @@ def test_the_hosts_search_domains_and_options_stay() -> None:
     host = "domain old.example\nsearch a.example  b.example\noptions ndots:2 rotate\noptions timeout:1\n"
     assert composed(host, "h1.example.com") == [
         "nameserver 100.64.0.53",
-        "search appswitch _search.appswitch a.example b.example",
+        "search appswitch _end1.appswitch _end2.appswitch a.example b.example",
         "options ndots:2 rotate",
         "options timeout:1",
     ]
 
 
 def test_the_last_of_domain_and_search_counts() -> None:
-    assert "search appswitch _search.appswitch c.example" in composed("search a.example\ndomain c.example x.example\n")
+    assert "search appswitch _end1.appswitch _end2.appswitch c.example" in composed(
+        "search a.example\ndomain c.example x.example\n"
+    )
 
 
 def test_without_either_the_hosts_own_domain_stays() -> None:
-    assert "search appswitch _search.appswitch example.com" in composed("", "h1.example.com")
+    assert "search appswitch _end1.appswitch _end2.appswitch example.com" in composed("", "h1.example.com")
     assert "search appswitch" in composed("", "h1")
 
 
-def test_the_marker_is_left_out_where_it_would_do_nothing_or_harm() -> None:
+def test_the_markers_are_left_out_where_they_would_do_nothing_or_harm() -> None:
     assert "search appswitch ." in composed("search .\n")
-    longest = " ".join(f"d{number:02}.example" for number in range(19))
-    assert f"search appswitch {longest}" in composed(f"search {longest}\n")
+    for domains in ([f"d{number}.example" for number in range(6)], [f"{letter * 50}.example" for letter in "abcd"]):
+        assert " ".join(["search appswitch", *domains]) in composed(" ".join(["search", *domains]))
 
 
 def test_invalid_content_is_omitted() -> None:

@@ -43,6 +43,16 @@ def test_other_answers_stay_as_they_are(name, qtype):
     assert with_cname(answer) == answer
 
 
+@pytest.mark.parametrize("code", [dnslib.RCODE.NOERROR, dnslib.RCODE.NXDOMAIN])
+def test_an_empty_answer_has_an_soa_that_forbids_caching(code):
+    query = dnslib.DNSRecord.question("db.corp.test", "AAAA")
+    query.add_ar(dnslib.EDNS0(udp_len=1232))
+    answer = dnslib.DNSRecord.parse(search_end.empty_answer(bytes(query.pack()), code))
+    [soa] = answer.auth
+    assert (answer.header.rcode, answer.rr, len(answer.ar)) == (code, [], 1)
+    assert (str(soa.rname), soa.ttl, soa.rdata.times[-1]) == ("corp.test.", 0, 0)
+
+
 def test_a_name_may_come_from_several_searches():
     assert short_names("db.a.test", ["test", "a.test", "b.test", "db.a.test"]) == ["db.a", "db"]
 

@@ -69,7 +69,7 @@ def test_a_container_with_a_list_sets_no_rules_and_never_runs_natively():
 def test_which_dns_servers_are_a_containers_own():
     servers = "127.0.0.1", "::1", "0.0.0.0", "10.0.0.2", "10.0.0.3"
     assert [placement.is_own_upstream([each], [Attachment("10.0.0.2", 24)]) for each in servers] == [True] * 4 + [False]
-    program = SimpleNamespace(engine_first=True, enforces_allow_list=True, may_send_from=lambda _: True)
+    program = SimpleNamespace(identity=None, engine_first=True, enforces_allow_list=True, may_send_from=lambda _: True)
     assert not is_own_server(program, SimpleNamespace(destination=pack("fe80::7")))
 
 

@@ -281,7 +281,7 @@ class Device:
         self.program = NonCallableMock(**vars(scene.container(resolvers=[OUTSIDE])), kind=device.TUN)
         self.program.identity = Identity("client", pack("100.64.0.1"), (), 0)
         self.server = DnsServer(
-            Mock(now=lambda: scene.now), scene.table, Mock(), Mock(), scene.queries, scene.table.directory
+            Mock(now=lambda: scene.now), scene.table, Mock(), Mock(), scene.queries, Mock(), scene.table.directory
         )
         self.repeated = 0
 

@@ -5,7 +5,7 @@ passes the steps in order until one takes it. `appswitch.dns.answers` answers it
 sees that (`views.py`, `table/names.py`). For any other name, `forwarding.py` has `resolvers.py` choose the servers,
 usually the host's, and `appswitch.dns.forward` asks them. A feature's steps come before the table's, so a container's
 engine may be asked first. `recording.py` records failed lookups, and the names of outside addresses.
-`search_steps.py` ends a resolver's search at one of our names.
+`search_step.py` ends a resolver's search at one of our names.
 
 **An outside name** may leave only if `filtering.py` allows it. `grants.py` stores the answer's addresses as *grants*
 (`table/outside/grants.py`, beside the service table) before it delivers them. When the program then connects,

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 
 from appswitch.dns import message as dns
 from appswitch.dns.forward import Stats
-from appswitch.dns.resolv_conf import MARKER_DOMAIN
+from appswitch.dns.resolv_conf import MARKERS
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model import faults
 from appswitch.model.faults import InjectedFault
@@ -99,7 +99,7 @@ class LookupFaults:
         return FaultedLookup([each.id for each in matching], fault)
 
     def _without_search_domain(self, name: str) -> str:
-        for domain in (MARKER_DOMAIN, DOMAIN, *self._resolver_file.search_domains()):
+        for domain in (*MARKERS, DOMAIN, *self._resolver_file.search_domains()):
             if name.endswith(suffix := f".{domain.lower().rstrip('.')}"):
                 return name.removesuffix(suffix)
         return name

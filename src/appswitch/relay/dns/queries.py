@@ -30,7 +30,7 @@ from appswitch.relay.dns.recent_answers import FROM_TABLE, RecentAnswers
 from appswitch.relay.dns.recording import DnsRecording
 from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.dns.resolvers import Resolvers
-from appswitch.relay.dns.search_steps import SearchSteps
+from appswitch.relay.dns.search_step import SearchEnd
 from appswitch.relay.dns.stand_ins import StandIns
 from appswitch.relay.dns.views import NameViews
 from appswitch.relay.program import RelayProgram
@@ -87,13 +87,11 @@ class DnsQueries:
             resolver_file.extend_timeout,
         )
         parts = DnsParts(table, stats, self.views, dns_filter, self._upstream)
-        search = SearchSteps(timers.now, self.views, resolver_file, stats)
         self._steps: list[Step] = [
             self._drop_non_queries,
             self._hints.note,  # it takes no query
             self._inject_fault,
-            search.add_cname,  # it takes no query
-            search.end_search,
+            SearchEnd(timers.now, self.views, resolver_file, stats).step,
             self._follow_outside_link,
             *container_steps(parts),  # containers: the engine's DNS server may know a name of the table too
             self._answer_from_table,

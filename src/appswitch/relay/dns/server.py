@@ -28,19 +28,29 @@ from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.open_queries import OpenQueries
 from appswitch.relay.shared_devices import SharedDevices
 from appswitch.relay.socket_queue import watch_socket
+from appswitch.table.outside.dns_servers import DnsInterception
 from appswitch.table.store import Table
 
 
 class DnsServer:
     def __init__(
-        self, loop: EventLoop, table: Table, stats: Stats, programs: SharedDevices, queries: DnsQueries, run_dir: str
+        self,
+        loop: EventLoop,
+        table: Table,
+        stats: Stats,
+        programs: SharedDevices,
+        queries: DnsQueries,
+        interception: DnsInterception,
+        run_dir: str,
     ) -> None:
         """Raises OSError if the socket for streams cannot be created in `run_dir`."""
         self._loop = loop
         self._stats = stats
         self._programs = programs
         self._queries = queries
-        self._streams = streams.DnsStreams(loop, os.path.join(run_dir, streams.SOCKET_NAME), self._resolve_stream)
+        self._interception = interception
+        path = os.path.join(run_dir, streams.SOCKET_NAME)
+        self._streams = streams.DnsStreams(loop, path, self._resolve_stream, self._has_moved)
         self.repeats = DnsRepeats(loop, table, stats, queries)
         self.open_queries = OpenQueries(run_dir)
         self._retransmissions = Retransmissions()
@@ -118,6 +128,10 @@ class DnsServer:
             return
         origin = program.id, query, program.dns_sockets.index(sock), client
         self._resolve_datagram(program, query, server, origin, partial(_deliver_to_socket, sock, client))
+
+    def _has_moved(self, program: int, server: bytes) -> bool:
+        owner = self._programs.owner_for(program)
+        return owner is not None and not self._interception.applies(owner.container, server, direct_dns=False)
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         owner = self._programs.owner_for(program)

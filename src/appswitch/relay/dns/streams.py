@@ -42,8 +42,14 @@ Resolve = Callable[[bytes, int, bytes | None, Callable[[bytes | None], None]], N
 
 
 class DnsStreams:
-    def __init__(self, loop: EventLoop, path: str, resolve: Resolve) -> None:
-        """Listen at `path`, for this user only, replacing any earlier listener. Raises OSError on failure."""
+    def __init__(
+        self, loop: EventLoop, path: str, resolve: Resolve, has_moved: Callable[[int, bytes], bool] = lambda *_: False
+    ) -> None:
+        """Listen at `path`, for this user only, replacing any earlier listener. Raises OSError on failure.
+
+        `has_moved` takes a program and a server's address, and returns whether another program answers there by now.
+        """
+        self.has_moved = has_moved
         self.loop, self._path, self.resolve = loop, path, resolve
         self._open: set[_Connection] = set()
         _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -229,6 +235,9 @@ class _Stream(_Connection):
         self._process()
 
     def _process(self) -> None:
+        if self._server is not None and self._has_query() and self.streams.has_moved(self.program, self._server):
+            self.close()  # the client connects again, and then reaches that program
+            return
         self._busy = True  # an immediate answer is only buffered, to avoid recursion
         for _ in range(QUERIES_PER_TURN):
             if self._is_full() or not self._has_query():
