@@ -4,6 +4,7 @@ The host's search domain has a wildcard, so a search that went on would find a s
 """
 
 import json
+import re
 import shutil
 
 import pytest
@@ -102,6 +103,12 @@ def test_a_search_for_another_type_ends_too(internet):
     internet.asked.clear()
     assert answer("+search", "_ldap._tcp.db", "SRV") == []
     assert internet.asked == []
+
+
+def test_the_steps_after_the_second_marker_get_an_answer_that_c_ares_does_not_cache(internet):
+    questions = ["db._end2.appswitch", "AAAA", "db.corp.test", "AAAA", "db.lab.test", "AAAA", "db.corp.test", "AAAA"]
+    printed = "".join(results(internet[0], need("dig"), "+noall", "+comments", *questions))
+    assert re.findall(r"status: (\w+)", printed) == ["NXDOMAIN"] * 3 + ["NOERROR"]
 
 
 def test_a_query_for_the_name_itself_gets_no_cname(internet):

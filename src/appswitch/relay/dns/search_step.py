@@ -53,10 +53,10 @@ class SearchEnd:
             is_ours = self._empty_answer_code(query, short) is not None
             return partial(self._announce, query, [f"{short}.{domain}" for domain in outside]) if is_ours else None
         for short in search_end.short_names(name, outside):
-            if (code := self._empty_answer_code(query, short)) is None:
+            if self._empty_answer_code(query, short) is None:
                 continue
             if self._announced.is_due(_key(query, name), self._now()):
-                return partial(self._answer_announced, query, code)
+                return partial(self._answer_announced, query)
             # A cache, ours or the client's, would give this answer to the next search too.
             query.may_be_reused = False
             query.deliver = partial(_deliver_uncached, query.deliver)
@@ -66,15 +66,16 @@ class SearchEnd:
     def _announce(self, query: ProgramQuery, names: list[str]) -> None:
         for name in names:
             self._announced.add(_key(query, name), self._now())
-        self._answer_empty(query, dns.NXDOMAIN)
+        self._deny(query)
 
-    def _answer_announced(self, query: ProgramQuery, code: int) -> None:
+    def _answer_announced(self, query: ProgramQuery) -> None:
         self._announced.remove(_key(query, query.name))
-        self._answer_empty(query, code)
+        self._deny(query)
 
-    def _answer_empty(self, query: ProgramQuery, code: int) -> None:
+    def _deny(self, query: ProgramQuery) -> None:
+        """Say that the name does not exist. c-ares would cache a mere lack of data for an hour, whatever its TTL."""
         self._stats.add("dns_answered")
-        query.deliver(search_end.empty_answer(query.message, code))
+        query.deliver(search_end.empty_answer(query.message, dns.NXDOMAIN))
 
     def _empty_answer_code(self, query: ProgramQuery, name: str) -> int | None:
         """Return the response code if the table answers the same question about `name` without a record."""
