@@ -24,6 +24,7 @@ _APP_PORT = 9000
 _NO_PROXY = {"no_proxy": "*", "NO_PROXY": "*"}
 _REDIS_VARIABLES = {"REDIS_HOST": STORE}
 _START_S = 60.0
+_PROBE_S = 2
 _FPM_CONFIG = """\
 [global]
 error_log = /dev/null
@@ -101,8 +102,8 @@ class Stack:
             raise Unavailable(f"{error}: {failure}") from None
 
     def wait_for_port(self, program: str, port: int) -> None:
-        """Connect to a TCP port until that succeeds."""
-        self.wait("bash", "-c", f": </dev/tcp/{self.network.address(program)}/{port}")
+        """Connect to a TCP port until that succeeds. An attempt may hang if the server has no address yet."""
+        self.wait("timeout", str(_PROBE_S), "bash", "-c", f": </dev/tcp/{self.network.address(program)}/{port}")
 
     def wait_for_page(self, url: str) -> None:
         """Request a page until it is served."""

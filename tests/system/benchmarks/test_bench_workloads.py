@@ -3,6 +3,8 @@
 import json
 import os
 import signal
+import socket
+import subprocess
 import sys
 from pathlib import Path
 from types import SimpleNamespace
@@ -110,3 +112,15 @@ def test_the_counts_of_pods_are_those_of_all_nodes(tmp_path):
     assert kubernetes._requests(lab, pods, kubernetes.report.NEW) == 0.1
     text = kubernetes.PAGE.details(Run("2000-01-02", {}, FULL, lab.results))
     assert rows(text, kubernetes.report.NEW) == [["3.00", "1.00", "0.00"]]
+
+
+def test_a_probe_of_a_port_that_does_not_answer_ends_soon():
+    codes = []
+    stack = SimpleNamespace(
+        network=SimpleNamespace(address=lambda _: "127.0.0.1"),
+        wait=lambda *probe: codes.append(subprocess.run(probe, timeout=20).returncode),
+    )
+    with socket.create_server(("127.0.0.1", 0), backlog=0) as listener:
+        for _ in range(2):  # the first fills the queue
+            stacks.Stack.wait_for_port(stack, stacks.APP, listener.getsockname()[1])
+    assert [code == 0 for code in codes] == [True, False]
