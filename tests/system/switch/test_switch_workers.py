@@ -8,6 +8,7 @@ import pytest
 
 from appswitch import __version__
 from appswitch.launch import launcher
+from appswitch.model.serving import placement
 from appswitch.table.store import Table
 from support import modes
 from support.program import wait_until
@@ -29,6 +30,7 @@ from appswitch.trap import idle
 cpus.usable, idle.IDLE_AFTER = lambda: int(os.environ["CPUS"]), 0.1
 placement.BUSY_RATE = float(os.environ["BUSY_RATE"])
 worker_pool._LOAD_WINDOW = 1e9
+placement.STARTUP_TIME = float(os.environ["STARTUP_TIME"])
 """
 #: Appends each request that the supervisor gets to a file.
 RECORD_REQUESTS = """
@@ -39,17 +41,28 @@ def parse(message, parse=validation.parse):
     return parse(message)
 validation.parse = parse
 """
+#: Postpones the removal of exited programs while a file exists.
+KEEP_EXITED = """
+from appswitch.switch.supervisor.programs.programs import Programs
+def remove_batch(self, remove_batch=Programs._remove_batch):
+    if os.path.exists("../keep-exited"):
+        self._loop.call_later(0.01, self._remove_batch)
+    else:
+        remove_batch(self)
+Programs._remove_batch = remove_batch
+"""
 
 
 @pytest.fixture(scope="module")
 def installation(public):
-    return install(public / "on-demand", __version__, startup=CHANGES + RECORD_REQUESTS)
+    return install(public / "on-demand", __version__, startup=CHANGES + RECORD_REQUESTS + KEEP_EXITED)
 
 
 @pytest.fixture
 def start(new_switch, installation):
-    def start(cpus=2, busy_rate=1e9):
-        switch = new_switch(env={"APPSWITCH_WORKERS": "", "CPUS": str(cpus), "BUSY_RATE": str(busy_rate)})
+    def start(cpus=2, busy_rate=1e9, startup_time=placement.STARTUP_TIME):
+        constants = {"CPUS": str(cpus), "BUSY_RATE": str(busy_rate), "STARTUP_TIME": str(startup_time)}
+        switch = new_switch(env={"APPSWITCH_WORKERS": "", **constants})
         assert up(switch, installation).returncode == 0
         return switch
 
@@ -69,9 +82,13 @@ def worker_of(switch, actor):
     return worker_of_process(switch, actor.pid)
 
 
-def worker_of_process(switch, pid):
+def workers_by_pid(switch):
     with closing(Table(str(switch.run_dir / "table"), readonly=True)) as table:
-        return next(row["worker"] for row in table.programs().values() if row["pid"] == pid)
+        return {row["pid"]: row["worker"] for row in table.programs().values()}
+
+
+def worker_of_process(switch, pid):
+    return workers_by_pid(switch)[pid]
 
 
 def test_workers_come_and_go_with_programs(start, actor_on):
@@ -107,7 +124,7 @@ def test_a_worker_stays_until_it_has_delivered_the_connections_of_its_last_progr
     server("l = socket(); l.bind(('', 80)); l.listen(0)")
     client = actor_on(switch, options=["--transport", "tcp"])
     client("first = call('web', 80); first.send(b'a')")
-    client("s, _ = begin_call('web', 80); events(s); s.send(b'b')")
+    client("s = begin_shared_call('web', 80); events(s); s.send(b'b')")
     other = actor_on(switch)
     assert worker_of(switch, other) == 2
     client.close()
@@ -186,6 +203,32 @@ def test_a_server_avoids_a_client_that_waits_for_it(start, actor_on):
     assert worker_of(switch, actor_on(switch, options=["--wait-for", "web"])) == 0
     assert worker_of(switch, actor_on(switch)) == 1
     assert worker_of(switch, actor_on(switch, "web")) == 1
+
+
+@pytest.mark.extended
+def test_the_awaited_server_counts_more_than_one_in_the_command_line(start, actor_on):
+    switch = start()
+    for name in ("app", "store"):
+        actor_on(switch, name)("l = listen(80)")
+    client = switch.run(["sh", "-c", "echo up; exec sleep 600", "store"], options=["--wait-for", "app"])
+    client.wait_output("up")
+    assert worker_of_process(switch, client.pid) == 1
+
+
+@pytest.mark.extended
+def test_a_probe_that_has_exited_does_not_count(start, actor_on):
+    switch = start(startup_time=1e9)
+    for name in ("store", "app"):
+        actor_on(switch, name)("l = listen(80)")
+    probe = actor_on(switch, "probe", options=["--wait-for", "web"])
+    assert worker_of(switch, probe) == 0
+    (marker := switch.base / "keep-exited").touch()
+    try:
+        probe.close()
+        assert worker_of(switch, actor_on(switch, "web")) == 0
+        assert probe.pid in workers_by_pid(switch)
+    finally:
+        marker.unlink()
 
 
 @pytest.mark.extended

@@ -36,3 +36,8 @@ def test_load_counts_first_then_named_peers():
     assert choose({0: Candidate([SLEEPER], BUSY_RATE), 1: Candidate([SERVER._replace(peer=True)])}) == 1
     assert choose({0: Candidate([SLEEPER._replace(peer=True)]), 1: Candidate([SERVER, SERVER])}) == 1
     assert choose({0: Candidate([SERVER], BUSY_RATE), 1: Candidate([SLEEPER], 2 * BUSY_RATE)}) == 1, "both are busy"
+
+
+def test_the_likeliest_server_counts_and_not_the_sum_of_a_workers_servers():
+    store, app, probe = SERVER._replace(age=0.4), SERVER._replace(age=0.3), Resident(0, reachable=True)
+    assert choose({0: Candidate([store, probe]), 1: Candidate([app])}) == 0

@@ -4,10 +4,11 @@ A worker and its programs take turns on one processor, so programs that call eac
 The choice is made before the program runs and is final, so it is a guess from what the other programs do now.
 
 A new program gets a worker without programs if there can be one. Otherwise it avoids, in this order: busy workers, the
-workers of parts that it needs, of programs in its command line, and of programs in its variables, then the worker with
-the likeliest server, and workers with many programs. A program that needs or names the new one counts likewise.
+workers of programs that it needs or waits for, of those in its command line, and of those in its variables, then the
+worker with the likeliest server, and workers with many programs. A program that needs or names the new one counts
+likewise.
 
-The command line includes `--wait-for` and `--link`. A variable counts if it has a running program's name or IPv4
+The command line includes `--link`. A variable counts if it has a running program's name or IPv4
 address, such as `db` in `DATABASE_URL=postgres://ann:secret@db/shop`. Values that start with `/` are paths, and do not
 count. Variables may hold secrets, so they are not sent to the switch. Instead, `run` gets names and addresses of the
 host's newest programs, and reports which of them it has found.
@@ -28,7 +29,7 @@ BUSY_RATE = 1000.0
 #: A new program looks for at most this many names and addresses in its variables, with this many characters in all.
 MAX_OFFERED, _MAX_OFFERED_LENGTH = 512, 16 << 10
 #: For this many seconds after its start, a reachable program is assumed to be about to listen.
-_STARTUP_TIME = 2.0
+STARTUP_TIME = 2.0
 #: The age in seconds at which a server is half as likely to be the new program's peer.
 _HALF_WEIGHT_AGE = 10.0
 
@@ -36,8 +37,8 @@ _HALF_WEIGHT_AGE = 10.0
 class Resident(NamedTuple):
     """A program that a worker already serves.
 
-    It or the new program may name the other: on its command line (`peer`), in its application's `needs` (`needed`), or
-    in a variable. Variables count least, because many programs inherit those that only one of them uses.
+    It or the new program may name the other: in `--wait-for` or its application's `needs` (`needed`), on its command
+    line (`peer`), or in a variable. Variables count least, because many programs inherit those that only one uses.
     """
 
     age: float
@@ -50,7 +51,7 @@ class Resident(NamedTuple):
     @property
     def server_weight(self) -> float:
         """How likely the new program is to call this one. Clients tend to start soon after their servers."""
-        weight = 1.0 if self.listens else 0.5 if self.reachable and self.age < _STARTUP_TIME else 0.0
+        weight = 1.0 if self.listens else 0.5 if self.reachable and self.age < STARTUP_TIME else 0.0
         return weight / (1 + max(0.0, self.age) / _HALF_WEIGHT_AGE)
 
 
@@ -88,7 +89,11 @@ def offered(names: Iterable[str]) -> list[str]:
 def choose(candidates: Mapping[int, Candidate]) -> int:
     """Return the best worker's index. Avoid, in this order: load, named peers, the likeliest server, many programs."""
     weights = {index: sum(each.server_weight for each in worker.residents) for index, worker in candidates.items()}
-    heaviest = max(weights.values())
+    likeliest = {
+        index: max((each.server_weight for each in worker.residents), default=0.0)
+        for index, worker in candidates.items()
+    }
+    heaviest = max(likeliest.values())
 
     def cost(index: int) -> tuple[float, ...]:
         residents, rate = candidates[index]
@@ -97,7 +102,7 @@ def choose(candidates: Mapping[int, Candidate]) -> int:
             sum(resident.needed for resident in residents),
             sum(resident.peer for resident in residents),
             sum(resident.in_variables for resident in residents),
-            weights[index] == heaviest > 0,
+            likeliest[index] == heaviest > 0,
             len(residents),
             weights[index],
             index,

@@ -233,6 +233,20 @@ def begin_call(host, port):
     return sock, errno.errorcode.get(code, code)
 
 
+def begin_shared_call(host, port):
+    """Return the socket of a non-blocking connect() during which a child has had it too. It gets no placeholder."""
+    sock, (read, write) = socket(family_of(host)), os.pipe()
+    sock.setblocking(False)
+    if not (child := os.fork()):
+        os.close(write)
+        os._exit(len(os.read(read, 1)))
+    sock.connect_ex((host, port))
+    os.close(read)
+    os.close(write)
+    os.waitpid(child, 0)
+    return sock
+
+
 def pending_error(sock):
     """SO_ERROR by name; None when there is none."""
     return errno.errorcode.get(sock.getsockopt(SOL_SOCKET, SO_ERROR))

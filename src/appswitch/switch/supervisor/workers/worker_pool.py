@@ -17,6 +17,7 @@ from appswitch.model.apps import app_tags
 from appswitch.model.service import program_of
 from appswitch.model.serving import placement
 from appswitch.model.serving.placement import Candidate, Resident
+from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.children.child import Child
@@ -134,21 +135,30 @@ class WorkerPool:
         if len(self._loads) == 1:
             return {0: Candidate()}
         now, listening = time.time(), self._listening()
-        called = _names_called(new) | placement.mentioned_names(new.argv)
+        called = {*new.options.link.values(), *placement.mentioned_names(new.argv)}
+        awaited = _names_awaited(new)
         own_names, own_part = _names_of(new), _part_name(new)
         residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
         for entry in self._registry.attached():
-            if entry.worker in residents:
-                names = _names_of(entry)
-                resident = Resident(
-                    now - entry.since,
-                    listens=entry.number in listening,
-                    reachable=entry.identity.named,
-                    peer=not called.isdisjoint(names) or new.identity.name in _names_called(entry),
-                    needed=_part_name(entry) in new.peers or own_part in entry.peers,
-                    in_variables=not (new.peers.isdisjoint(names) and entry.peers.isdisjoint(own_names)),
-                )
-                residents[entry.worker].append(resident)
+            if entry.worker not in residents:
+                continue
+            age, listens, names = now - entry.since, entry.number in listening, _names_of(entry)
+            if age < placement.STARTUP_TIME and published_ports.has_exited(entry):
+                residents[entry.worker].append(Resident(age))  # such as a probe, which is about to be removed
+                continue
+            is_awaited = not awaited.isdisjoint(names) or new.identity.name in _names_awaited(entry)
+            # The parts of an application share a name, so waiting for that tells less than `needs` does.
+            is_sibling = entry.identity.name == new.identity.name
+            is_named = not called.isdisjoint(names) or new.identity.name in entry.options.link.values()
+            resident = Resident(
+                age,
+                listens=listens,
+                reachable=entry.identity.named,
+                peer=is_named or is_awaited,
+                needed=(is_awaited and not is_sibling) or _part_name(entry) in new.peers or own_part in entry.peers,
+                in_variables=not (new.peers.isdisjoint(names) and entry.peers.isdisjoint(own_names)),
+            )
+            residents[entry.worker].append(resident)
         return {index: Candidate(each, self._loads[index].sample() if each else 0) for index, each in residents.items()}
 
     def _listening(self) -> set[int]:
@@ -170,7 +180,7 @@ def _part_name(entry: ProgramEntry) -> str:
     return placement.part_name(f"{entry.identity.name}/{part}") if part else ""
 
 
-def _names_called(entry: ProgramEntry) -> set[str]:
-    """Return the services that a program will call, according to its options."""
+def _names_awaited(entry: ProgramEntry) -> set[str]:
+    """Return the services of a program's `--wait-for`."""
     options = entry.options
-    return {*options.link.values(), *(options.linked(awaited.name) for awaited in options.wait_for)}
+    return {options.linked(awaited.name) for awaited in options.wait_for}
