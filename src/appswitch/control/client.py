@@ -222,16 +222,27 @@ def request(run_dir: RunDir, request: ControlRequest) -> wire.Message:
         return connection.request(request)
 
 
-def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
-    """Raise Unsupported if the switch lacks a capability. `needed` maps each option to the capability it needs."""
-    if not needed:
-        return
+def _capability_status(run_dir: RunDir) -> wire.Message:
+    """Return the part of the switch's status that `control.capabilities` reads."""
+    status: wire.Message
     try:
         status = request(run_dir, GetCapabilities())["result"]  # cheaper than `status`, which forks
     except Unsupported:
         from appswitch.control.requests import GetStatus  # only a switch up to 0.2.0 needs it
 
         status = request(run_dir, GetStatus())["result"]
+    return status
+
+
+def supports(run_dir: RunDir, capability: str) -> bool:
+    return capability in capabilities.from_status(_capability_status(run_dir))
+
+
+def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
+    """Raise Unsupported if the switch lacks a capability. `needed` maps each option to the capability it needs."""
+    if not needed:
+        return
+    status = _capability_status(run_dir)
     supported = capabilities.from_status(status)
     if options := [option for option, capability in needed.items() if capability not in supported]:
         raise Unsupported(

@@ -31,6 +31,8 @@ FORWARDERS = "forwarders"
 CLUSTER_PORTS = "cluster-ports"
 TRAP_EPOLL = "trap-epoll"
 IO_URING = "io-uring"
+#: `--transport no-unix`.
+NO_UNIX_TRANSPORT = "no-unix-transport"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (
@@ -46,6 +48,7 @@ _ADDED_IN_0_5 = (
 _ADDED_IN_0_6 = (WAIT_IN_BACKGROUND, HOSTS_CACHE)
 _ADDED_IN_0_7 = (HEALTH_CUT, DIRECT_DNS, FORWARDERS)
 _ADDED_IN_0_8 = (CLUSTER_PORTS, TRAP_EPOLL, IO_URING)
+_ADDED_IN_0_9 = (NO_UNIX_TRANSPORT,)
 CURRENT = (
     *ADDED_IN_0_2,
     *_ADDED_IN_0_3,
@@ -54,6 +57,7 @@ CURRENT = (
     *_ADDED_IN_0_6,
     *_ADDED_IN_0_7,
     *_ADDED_IN_0_8,
+    *_ADDED_IN_0_9,
 )
 
 

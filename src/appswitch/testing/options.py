@@ -40,7 +40,7 @@ class RunOptions(TypedDict, total=False):
     link: Texts
     hosts_cache: bool
     host_port: Ports
-    transport: Literal["auto", "tcp", "unix"]
+    transport: Literal["auto", "tcp", "unix", "no-unix"]
     open: Ports
     forward: bool
     expose: Ports

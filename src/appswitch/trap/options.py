@@ -16,7 +16,7 @@ from appswitch.model.service import KERNEL_LISTENER
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.text.annotated import fields_of, from_json, to_json
 
-AUTO, TCP, UNIX = TRANSPORTS = ProgramSpec.transport.choices
+AUTO, TCP, UNIX, NO_UNIX = TRANSPORTS = ProgramSpec.transport.choices
 #: Releases up to 0.7.0 write this in place of `auto` into the rows of some listeners. It means the same.
 _AUTO_TCP = "auto-tcp"
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
@@ -25,9 +25,9 @@ ALWAYS, NEVER = ProgramSpec.restart_calls.choices[1:]
 
 
 def unix_is_wanted(client_transport: str, service_transport: str) -> bool:
-    """Return whether a connection on this host should use a Unix pair: one side asks for it, and neither for TCP."""
-    requested = (client_transport, service_transport)
-    return UNIX in requested and TCP not in requested and service_transport != KERNEL_LISTENER
+    """Return whether a connection on this host should use a Unix pair: one side asks for it, and neither forbids it."""
+    requested = {client_transport, service_transport}
+    return UNIX in requested and requested.isdisjoint((TCP, NO_UNIX, KERNEL_LISTENER))
 
 
 def requested_transport(service_transport: str) -> str:
@@ -112,6 +112,11 @@ class ProgramOptions:
     def allows_signal_tracer(self) -> bool:
         """Whether the program may get a signal tracer. The ptrace generator's tracer does the same work."""
         return self.restart_calls != NEVER and self.generator != PTRACE
+
+    @property
+    def listener_transport(self) -> str:
+        """The transport in its listeners' rows. For a server, `no-unix` is `tcp`, which released hosts know too."""
+        return TCP if self.transport == NO_UNIX else self.transport
 
     def linked(self, name: str) -> str:
         """Return the name that an alias stands for in this program, or the name itself."""

@@ -39,7 +39,7 @@ def test_an_empty_value_is_a_value() -> None:
         (["-x"], "unknown option -x"),
         (["--name"], "--name needs a value"),
         (["--name", "a", "--name", "b"], "given twice"),
-        (["--transport", "pigeon"], "auto, tcp or unix"),
+        (["--transport", "pigeon"], "auto, tcp, unix or no-unix"),
     ],
 )
 def test_an_invalid_command_line_gets_an_error_message(argv: list[str], words: str) -> None:

@@ -96,6 +96,20 @@ def test_full_queues_deferred_accepts_and_closed_listeners(host, kernel_on, acto
     wait_until(lambda: client("outcome('web', 80)") == "ECONNREFUSED", host.describe)
 
 
+@pytest.mark.parametrize(("key", "expected"), [("", "kernel"), ("transport = 'tcp'", "fallback")])
+def test_a_part_connects_directly_unless_it_asks_for_tcp(host_without, kernel_on, key, expected):
+    host, name = host_without(""), f"for-{expected}"
+    kernel_on(host, name)("web = listen(80)")
+    (file := host.work / "app.toml").write_text(
+        f"name = 'shop'\n[client]\nonce = 'bash -c \": </dev/tcp/{name}/80\"'\n{key}"
+    )
+    try:
+        host.cli("app", "up", "-d", "--file", str(file))
+    finally:
+        host.cli("app", "down", "--file", str(file))
+    await_flow(host, service=name, transport=expected)
+
+
 @pytest.mark.security
 def test_restricted_clients_get_no_socket_of_the_host(host, kernel_on, actor_on):
     assert not may_dial_gates("auto", "allow", has_allow_list=False, is_sandboxed=True)

@@ -25,7 +25,7 @@ def hangs_up(server, socket="accepted"):
 
 
 def test_a_pair_needs_one_side_that_asks_for_it_and_none_that_asks_for_tcp(switch, own_actor):
-    kinds = ("auto", "tcp", "unix")
+    kinds = ("auto", "tcp", "unix", "no-unix")
     actors = {kind: own_actor(f"with-{kind}", options=["--transport", kind]) for kind in kinds}
     for actor in actors.values():
         actor("listener = listen(80)")
@@ -43,6 +43,20 @@ def test_a_health_check_has_the_transport_of_its_program(own_actor, kind):
     server = own_actor("web", options=["--transport", kind, "--health", "tcp", "--health-interval", "0.2"])
     server("listener = listen(80); first, _ = take(listener); second, _ = take(listener)")
     assert hangs_up(server, "first") == (kind == "unix")
+
+
+@pytest.mark.parametrize("release", ["0.8.0"])
+def test_no_unix_is_tcp_under_a_released_switch(new_switch, appswitch_command, public, actor_file, python, release):
+    switch, versions = new_switch(), released.Versions(appswitch_command, public, release)
+    released.use(switch, versions.released)
+    switch.up("--transport", "unix")
+    released.use(switch, versions.today)
+    web = start_actor(switch, actor_file.parent, python, "web")
+    client = start_actor(switch, actor_file.parent, python, None, options=["--transport=no-unix"])
+    web("listener = listen(80)")
+    assert transport(switch, client, "web") == "tcp"
+    for actor in (web, client):
+        actor.close()
 
 
 @pytest.mark.parametrize("release", ["0.7.0"])

@@ -24,7 +24,7 @@ from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine, execution, peer_names, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.linux.isolation import apparmor_label
-from appswitch.model.capabilities import EGRESS_REPORT, HOSTS_CACHE
+from appswitch.model.capabilities import EGRESS_REPORT, HOSTS_CACHE, NO_UNIX_TRANSPORT
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
@@ -239,11 +239,18 @@ def _register(
         try:
             _check_switch_owner(switch, user)
             client.require(switch.run_dir, {**capabilities.needed_to_run(request.message()), **needed})
-            return switch, switch.request(request)
+            return switch, switch.request(_with_known_transport(switch, request))
         except client.Disconnected as error:
             switch.close()
             last_error = error
     raise last_error
+
+
+def _with_known_transport(switch: ControlConnection, request: RegisterProgram) -> RegisterProgram:
+    """Replace `--transport no-unix` for a switch up to 0.8.0. With `tcp`, the program is at worst slower."""
+    if request.options.get("transport") != "no-unix" or client.supports(switch.run_dir, NO_UNIX_TRANSPORT):
+        return request
+    return request | RegisterProgram(options=request.options | {"transport": "tcp"})
 
 
 def _check_switch_owner(switch: ControlConnection, user: UserAccount | None) -> None:

@@ -22,8 +22,8 @@ from appswitch.model.serving import placement
 from appswitch.text import system_text
 from appswitch.text.similar import similar_names
 
-#: Parts connect by TCP even under `up --transport unix`, so that they behave on one host as they do across hosts.
-TRANSPORT_OPTION = "--transport=tcp"
+#: Parts use no Unix pairs even under `up --transport unix`, so that they behave on one host as they do across hosts.
+TRANSPORT_OPTION = "--transport=no-unix"
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: The environment variables that every part gets.
 APP_VARIABLE, PART_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART"

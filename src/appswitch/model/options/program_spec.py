@@ -171,9 +171,10 @@ class ProgramSpec:
     )
     transport = OneOf(
         "KIND",
-        "how it connects on this host: tcp; unix, which is faster, but makes some programs lose data; or auto, which "
-        "is TCP unless the other side asks for unix (default: as `up --transport`)",
-        ("auto", "tcp", "unix"),
+        "how it connects on this host: tcp; unix, which is faster, but makes some programs lose data; auto, which is "
+        "TCP unless the other side asks for unix; or no-unix, which is like tcp, but connects directly to servers of "
+        "the kernel generator (default: as `up --transport`)",
+        ("auto", "tcp", "unix", "no-unix"),
     )
     wait_for = Repeated("NAME[:PORT]", "make its connections to this service wait until it is up")
     wait_timeout = Duration("timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400))

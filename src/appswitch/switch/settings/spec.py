@@ -187,7 +187,7 @@ class SwitchSpec(Spec):
     )
     transport = Setting(
         "--transport KIND",
-        "default of `run --transport`: auto, tcp or unix; some programs lose data with unix",
+        "default of `run --transport`: auto, tcp, unix or no-unix; some programs lose data with unix",
         parsers.one_of(*TRANSPORTS),
         AUTO,
     )

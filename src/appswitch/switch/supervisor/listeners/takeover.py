@@ -158,7 +158,7 @@ class Takeovers:
         return [reserved_ports.key_of(row.cookie), *self._kernel_listeners.stored_keys(row.cookie)]
 
     def _move(self, table: Table, owner: ProgramEntry, row: Service, holder: Holder) -> None:
-        moved = self._put_row(table, row, holder, owner.options.transport)
+        moved = self._put_row(table, row, holder, owner.options.listener_transport)
         if moved.vip != row.vip:
             table.delete_services([row])
         self._children.send(self._workers[owner.worker], messages.ReleaseListener(row.cookie))
@@ -268,7 +268,7 @@ def _revoke(row: Service, holder: Holder) -> None:
 def _row_of(successor: ProgramEntry, row: Service, previous_transport: str) -> Service:
     """Return a row with the successor's tags and options. `previous_transport` is that of the row's program."""
     identity, wanted = successor.identity, successor.options
-    transport = wanted.transport
+    transport = wanted.listener_transport
     if row.transport == KERNEL_LISTENER or row.transport == options.TCP != previous_transport:  # the socket needs it
         transport = row.transport
     return replace(
