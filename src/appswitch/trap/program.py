@@ -55,6 +55,8 @@ _TID_BITS = 24
 _MAX_PIDFDS = 512
 _MAX_CACHED_THREADS = 1 << 14
 _MAX_CACHED_NAMESPACES = 4096
+#: The limit on remembered copies of listeners. The oldest then keeps its descriptor number even after its listener.
+_MAX_LISTENER_COPIES = 256
 #: The limit on sockets that have options but no connection. It also limits each of the refused connects, interrupted
 #: binds and requested resets that a program may repeat. For the oldest, a repeated call counts as a new one.
 MAX_TRACKED_SOCKETS = 4096
@@ -252,6 +254,8 @@ class TrappedProgram:
         #: an earlier worker served the program, and there may be more.
         self.connection_ports: set[int] = set()
         self.is_recovered = False
+        #: The descriptor number and inode of the copies of listeners that its processes have got (`visible_listeners`).
+        self.listener_copies = BoundedDict[tuple[int, int], None](_MAX_LISTENER_COPIES)
         #: The numbers of the programs in its network namespace, including its own. They share this set.
         self.members = {number}
         #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).

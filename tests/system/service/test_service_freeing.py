@@ -151,6 +151,29 @@ def test_only_a_port_that_the_program_has_named_costs_a_descriptor(actor):
     assert named_inside(server, server("free")) == [{server.pid}] * 2
 
 
+@pytest.mark.parametrize("limit", [800, 1024])
+def test_accept_returns_the_last_descriptor_of_a_process(actor, limit):
+    """By that number, memcached recognizes its limit."""
+    server = actor(f"limited-{limit}")
+    server(f"import resource; resource.setrlimit(resource.RLIMIT_NOFILE, [{limit}] * 2)")
+    server("listener = listen(3000); client = call('127.0.0.1', 3000)")
+    server(f"files = [os.dup(0)]\nwhile files[-1] < {limit - 2}: files.append(os.dup(0))")
+    assert server("listener._accept()[0]") == limit - 1
+
+
+def test_copies_of_closed_listeners_do_not_pile_up(actor):
+    server = actor("reopening")
+    server("kept = listen(2999)")
+    counts = set()
+    for _ in range(3):
+        server("listener = listen(3000)")
+        counts.add(server("len(os.listdir('/proc/self/fd'))"))
+        assert named_inside(server, 3000) == named_inside(server, 2999) == [{server.pid}] * 2
+        server("listener.close()")
+        wait_until(lambda: not server(IS_LISTED), lambda: "the listener to disappear")
+    assert len(counts) == 1
+
+
 @pytest.mark.extended
 @one_mode
 def test_a_listener_that_was_handed_over_leaves_its_port_free(switch, own_actor):

@@ -4,10 +4,10 @@ from appswitch.trap.inspection.socket_holders import MAX_COPIES
 from appswitch.trap.listeners.visible_listeners import free_number
 
 
-def test_copies_take_the_highest_numbers_that_no_other_thread_is_about_to_get() -> None:
-    assert free_number({0, 1, 2}, 1 << 20) == 1023
-    assert free_number({0, 1, 2, 1023}, 1024) == 1022
-    assert free_number({0, 1, 2}, 800) == 799
+def test_copies_take_high_numbers_that_no_other_thread_is_about_to_get() -> None:
+    assert free_number({0, 1, 2}, 1 << 20) == 1015
+    assert free_number({0, 1, 2, 1015}, 1024) == 1014
+    assert free_number({0, 1, 2}, 800) == 791
     assert free_number({0, 1, 2}, 256) is None
     assert free_number(range(600), 1024) is None
-    assert free_number(range(1024 - MAX_COPIES, 1024), 1024) is None
+    assert free_number(range(1016 - MAX_COPIES, 1016), 1024) is None

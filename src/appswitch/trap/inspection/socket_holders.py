@@ -13,6 +13,8 @@ _PREFIX = "socket:["
 MAX_COPIES = 32
 #: The descriptor number that those copies stay below.
 _COPY_LIMIT = 1024
+#: So many numbers below a process's limit stay free. Servers such as memcached recognize their limit by getting those.
+_SPARED_NUMBERS = 8
 
 
 class Descriptor(NamedTuple):
@@ -38,7 +40,7 @@ class Descriptor(NamedTuple):
 
 def copy_numbers(limit: int) -> range:
     """Return the descriptor numbers that copies of listeners can have in a process that may open `limit` files."""
-    end = min(limit, _COPY_LIMIT)
+    end = min(limit, _COPY_LIMIT) - _SPARED_NUMBERS
     return range(end - MAX_COPIES, end)
 
 
@@ -51,7 +53,8 @@ def sockets_in(namespace: int) -> Iterator[tuple[int, Descriptor]]:
     for _ in range(2):  # a daemon may fork and exit during the first pass
         for pid in [pid for pid in namespace_processes.of(namespace) if pid not in seen]:
             seen.add(pid)
-            ours = copy_numbers(procfs.open_files_limit(pid))
+            numbers = copy_numbers(procfs.open_files_limit(pid))
+            ours = range(numbers.start, numbers.stop + _SPARED_NUMBERS)  # releases up to 0.8.0 spare none
             try:
                 sockets = procfs.sockets(pid)
             except OSError:  # it has exited

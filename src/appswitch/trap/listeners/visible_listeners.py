@@ -4,9 +4,8 @@ They match the inodes in /proc/net/tcp with those of each process's descriptors.
 socket (the *native* one) by a Unix socket, so the process gets a copy of the native one at a high number. The worker
 cannot close that copy. It shuts the socket down with the listener, and lets the port be bound again.
 
-A forked child keeps the copy, and exec closes it.
-A process that opens many listeners in turn collects copies, until the 32 numbers that the switch uses are taken. The
-tools then cannot name the process of a later listener.
+A forked child keeps the copy, and exec closes it. The process's next listener takes the number of a closed one's copy,
+so copies do not pile up. Beyond 32 open listeners, the tools cannot name the process of a further one.
 
 The tools show the listener's backlog as 1, and its first descriptor as a Unix socket. Five of psutil's own 17 tests of
 connections notice that, or use a port that the kernel chose, and fail. Such a port gets no copy, because test suites
@@ -22,8 +21,9 @@ import socket
 from collections.abc import Collection
 from contextlib import suppress
 
+from appswitch.linux import libc
 from appswitch.linux.isolation import landlock
-from appswitch.linux.process import procfs
+from appswitch.linux.process import pidfd, procfs
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.inspection.socket_holders import Descriptor, copy_numbers
@@ -60,9 +60,22 @@ def show(program: TrappedProgram, call: Call, native: int, port: int) -> None:
         used = procfs.low_descriptors(call.tid, numbers.stop)
         inode = os.fstat(native).st_ino
         has_copy = any(Descriptor(call.tid, number).has(inode) for number in used.intersection(numbers))
-        if not has_copy and (number := free_number(used, limit)) is not None:
+        if has_copy:
+            return
+        leftovers = (number for number in used.intersection(numbers) if _is_leftover(program, call.tid, number))
+        if (number := max(leftovers, default=None) or free_number(used, limit)) is not None:
             program.connection_ports.add(port)
             program.replace(call, native, number, True)
+            program.listener_copies[number, inode] = None
+
+
+def _is_leftover(program: TrappedProgram, tid: int, number: int) -> bool:
+    """Return whether a thread's descriptor is a copy that `show` has put there, and whose listener has closed."""
+    if (copy := pidfd.copy_of(tid, number)) < 0:
+        return False
+    with libc.closing_fd(copy):
+        is_ours = (number, os.fstat(copy).st_ino) in program.listener_copies
+        return is_ours and not view(copy).getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
 
 
 def hide(native: int) -> None:
