@@ -65,6 +65,8 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     ID of the offload token  0.6.0   table/offload_token.py
     Landlock domains         0.5.0   trap/calls/landlock.py
     ports of hostnames       0.7.0   trap/addresses/hostname_ports.py
+    the transport no-unix    0.9.0   trap/options.py
+    holds of host ports      0.9.0   linux/sockets/handshake_hold.py
     counts of listeners      0.8.0   trap/listeners/user_counts.py
     marks of singletons      0.8.0   peer/singleton_mark.py
     links to gates           0.7.0   features/kernel/worker/gate_links.py

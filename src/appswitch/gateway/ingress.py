@@ -4,7 +4,8 @@ An instance on this host receives the client's socket itself. For one on another
 host's TCP port `row.real`, sends a header that identifies the client, and forwards (splices) between the two sockets.
 
 If no instance takes a client, but one has a full queue, the client waits and is routed again. On another host, a full
-queue looks like a timeout. While many clients of a port wait, further ones stay in the kernel's queue.
+queue looks like a timeout. The port ignores new clients meanwhile. While many clients of a port wait, those whose
+handshakes it has completed stay in the kernel's queue.
 
 An outside client has no name and no tags, even if its address equals a virtual IP. A load balancer's PROXY header that
 names no TCP client (LOCAL, UNSPEC, UDP or a Unix socket) is skipped, and the balancer counts as the client. A header
@@ -100,6 +101,7 @@ class _IngressDialer(Dialer):
         #: An instance that is worth waiting for, among those tried since the client was last routed.
         self._busy: Service | None = None
         self._has_waited = False
+        self._is_blocked = False
 
     def dial(self) -> None:
         """Try the next instance."""
@@ -115,14 +117,17 @@ class _IngressDialer(Dialer):
             self._unwatch_server = context.wait(self._server, select.EPOLLOUT, self._resume, timeout, self._resume)
         elif state is State.FAILED and self._busy is not None and self._clock() < self._give_up_at:
             self._count_pending(1)
+            self._set_blocked(True)
             if self._busy.remote:
                 context.loop.call_later(0, self._route_again)
             else:
                 context.backlog_waiters.wait(self._busy.cookie, self._route_again)
         elif state is State.FAILED:
+            self._set_blocked(False)
             context.counters.add("gateway_refused")
             tcp.reset(self._sock)
         else:
+            self._set_blocked(False)
             context.counters.add("gateway_in")
             server, self._server = self._server, None
             if server is not None:
@@ -134,6 +139,11 @@ class _IngressDialer(Dialer):
         self._context.ingress.dialing += change
         self._target.pending.add(change)
 
+    def _set_blocked(self, is_blocked: bool) -> None:
+        if is_blocked != self._is_blocked:
+            self._is_blocked = is_blocked
+            self._target.pending.add_blocked(1 if is_blocked else -1)
+
     def _route_again(self) -> None:
         """Start over with the current instances and policy, unless the client has left."""
         self._count_pending(-1)
@@ -143,6 +153,7 @@ class _IngressDialer(Dialer):
         if self._rows:
             self.dial()
         else:
+            self._set_blocked(False)
             tcp.reset(self._sock)
 
     def _stop_waiting(self) -> None:
@@ -159,6 +170,7 @@ class _IngressDialer(Dialer):
     def _on_client_gone(self) -> None:
         assert self._server is not None
         self._stop_waiting()
+        self._set_blocked(False)
         tcp.reset(self._server)
         self._sock.close()
 

@@ -53,20 +53,34 @@ def divide(settings: GatewaySettings, max_fds: int) -> tuple[DirectionLimits, Di
 
 
 class PendingClients:
-    """Counts the clients of one port that wait for an instance, and calls `on_change` when `is_full` changes."""
+    """Counts the clients of one port that wait for an instance.
+
+    It calls `on_change` when `is_full` or `is_blocked` changes.
+    """
 
     def __init__(self) -> None:
-        self._count = 0
+        self._count = self._blocked = 0
         self.on_change: Callable[[], None] = lambda: None
 
     @property
     def is_full(self) -> bool:
         return self._count >= MAX_PENDING
 
+    @property
+    def is_blocked(self) -> bool:
+        """Whether a client waits although it has tried every instance."""
+        return self._blocked > 0
+
     def add(self, change: int) -> None:
         was_full = self.is_full
         self._count += change
         if self.is_full != was_full:
+            self.on_change()
+
+    def add_blocked(self, change: int) -> None:
+        was_blocked = self.is_blocked
+        self._blocked += change
+        if self.is_blocked != was_blocked:
             self.on_change()
 
 

@@ -11,7 +11,6 @@ import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
 from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.gateway.context import Context
@@ -19,6 +18,7 @@ from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.network.addresses import InterfaceAddress
+from appswitch.linux.sockets import handshake_hold
 from appswitch.model.options.exposure import ANY4, ANY6
 from appswitch.model.options.publication import GatewayPort, Publication, client_families
 from appswitch.model.service import TCP
@@ -135,13 +135,16 @@ class IngressPort:
     Otherwise it stays bound, so that no other process can take the port, and the kernel refuses clients. Load balancers
     and clients with several addresses try the next address after a refusal, which they would not do after a reset. A
     socket from the previous gateway process may already be listening.
+
+    While a client waits for a full accept queue, the port ignores new ones, whose connects thus stay in progress.
     """
 
     def __init__(self, context: Context, sock: socket.socket, target: Target, admit: Admit) -> None:
         self._sock, self._target = sock, target
         self._families = client_families(context.settings.balancers, v4=sock.family == socket.AF_INET)
         self._reopen = Timer(context.loop, self.update)
-        self._acceptor = context.acceptor(sock, partial(admit, target), lambda: self._reopen.start(_REOPEN_DELAY))
+        self._admit = admit
+        self._acceptor = context.acceptor(sock, self._on_accept, lambda: self._reopen.start(_REOPEN_DELAY))
         self._is_serving = False
         target.pending.on_change = self._update_acceptor
 
@@ -166,7 +169,13 @@ class IngressPort:
         self._is_serving = False
         self._update_acceptor()
 
+    def _on_accept(self, sock: _socket.socket, host: str, port: int) -> None:
+        handshake_hold.release(sock.fileno())
+        self._admit(self._target, sock, host, port)
+
     def _update_acceptor(self) -> None:
+        if self._sock.fileno() >= 0:  # clients may outlast the port
+            handshake_hold.set_held(self._sock.fileno(), self._is_serving and self._target.pending.is_blocked)
         if self._is_serving and not self._target.pending.is_full:
             self._acceptor.start()
         else:

@@ -57,6 +57,8 @@ class BacklogWaiters:
         self._waits_again = False
         #: Each waiting connection's listener row and virtual addresses, by our descriptor of the server's socket.
         self.held: Final[dict[int, tuple[Service, ConnectionAddresses]]] = {}
+        #: The listeners in whose line one waiter is no client, but only observes the queue. It takes no descriptor.
+        self.observed: Final[set[int]] = set()
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
@@ -64,9 +66,9 @@ class BacklogWaiters:
     def has_room(self, cookie: int) -> bool:
         """Return whether the process can spare a descriptor for another client that the kernel cannot hold back."""
         line = self._waiting.get(cookie)
-        if line is None or len(line.callbacks) < SHORT_LINE:
+        if line is None or len(line.callbacks) - (cookie in self.observed) < SHORT_LINE:
             return True
-        return sum(len(each.callbacks) for each in self._waiting.values()) < self._limit
+        return sum(len(each.callbacks) for each in self._waiting.values()) - len(self.observed) < self._limit
 
     def hold(self, row: Service, server_fd: int, addresses: ConnectionAddresses, callback: Callable[[], None]) -> None:
         """Like `wait`, for an existing connection. Its server socket `server_fd` must stay open until the callback."""

@@ -269,7 +269,7 @@ def continue_remote(
         if translation is not None:
             attempt.next_endpoints = cluster_ip.later_choices(translation, given, partial(worker.decide, program))
         attempt.handler = connect.connect
-        if code := instances.try_trapped(attempt, reach, rows, addresses):
+        if code := instances.try_trapped(attempt, reach, rows, addresses, dispatch.reroute):
             failed = cluster_ip.Choice(reach.destination, addresses.server_port, reach)
             dispatch.fail_over(attempt, attempt.cluster_ip or (failed.address, failed.port), failed, code)
 

@@ -49,6 +49,7 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.listeners.queue_export import QueueExport
 from appswitch.trap.options import PTRACE, ProgramOptions, WorkerSettings
@@ -57,6 +58,7 @@ from appswitch.trap.recovery.restart import Recovery
 from appswitch.trap.signals.handler_search import HandlerSearch
 from appswitch.trap.signals.signal_tracer_link import SignalTracerLink
 from appswitch.trap.slow_paths import SlowPaths
+from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Handler, Worker
@@ -85,14 +87,19 @@ class ListenerReactions:
     """Implements `worker.Reactions`: connects one worker's events to their handlers."""
 
     def __init__(self) -> None:
-        self.arrivals = Arrivals()
-        self.published = PublishedPorts()
+        full_listeners = FullListeners(self._hold_if_full)
+        self.arrivals = Arrivals(full_listeners)
+        self.published = PublishedPorts(full_listeners)
         self.queue_ready = accept.resume
         self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
         self.on_late_addresses = accept.await_late_addresses
         self.handshake_escalated = remote.take_over
         self.placeholder_escalated = remote.take_over_placeholder
+
+    def _hold_if_full(self, worker: Worker, listener: Listener, is_full: bool) -> None:
+        self.arrivals.hold_if_full(listener, is_full)
+        self.published.hold_if_full(worker, listener.row, is_full)
 
 
 class WorkerLoop:

@@ -26,7 +26,7 @@ from appswitch.model.cluster.node import LocalNode
 from appswitch.table.connections.ends import SocketRecord
 from appswitch.trap import core_support
 from appswitch.trap.answering.waiting_calls import WaitingCall
-from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.loop import ListenerReactions
 from support.program import DEADLINE
 from system.core import sanitizers
 from system.hostile.fuzz import PAGE, VIP, Bench, Step, step
@@ -125,7 +125,7 @@ def damaged(rng, header):
 
 def play_headers(bench, rng):
     """Whole and fresh ones are let in, and no others."""
-    worker, sender, arrivals = bench.worker, Sender(rng.randbytes), Arrivals()
+    worker, sender, arrivals = bench.worker, Sender(rng.randbytes), ListenerReactions().arrivals
 
     def lets_in(listener, data):
         before = bench.count("arrived")

@@ -1,10 +1,13 @@
-"""A full accept queue only delays clients, by every way in. The switches have lowered limits and timeouts."""
+"""A full accept queue only delays clients, by every way in. The switches have lowered limits and timeouts.
+
+The crowds arrive before their ports can hold them back, which test_gateway_held_clients.py is about.
+"""
 
 import platform
 import re
 import select
 import socket
-from contextlib import ExitStack
+from contextlib import ExitStack, nullcontext
 
 import pytest
 
@@ -13,6 +16,7 @@ from support.constants import environment_with
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import await_open
+from system.generators.signalling import stopped
 from system.hosts.by_hand import row_of
 from system.kernel.using import KERNEL, need_hooks
 from system.service.acting import source
@@ -71,13 +75,14 @@ def server(edge, program):
 
 @pytest.fixture
 def crowd():
-    """Connect clients that are outside AppSwitch."""
+    """Connect clients that are outside AppSwitch, while the process `pause` is stopped."""
 
-    def connect(namespace, address, count=CROWD):
+    def connect(namespace, address, count=CROWD, *, pause=0):
         wait_until(lambda: namespace.do("ss", "-Hltn", f"sport = {address[1]}"), lambda: f"a listener at {address}")
-        return namespace.call(
-            lambda: [stack.enter_context(socket.create_connection(address, DEADLINE)) for _ in range(count)]
-        )
+        with stopped(pause) if pause else nullcontext():
+            return namespace.call(
+                lambda: [stack.enter_context(socket.create_connection(address, DEADLINE)) for _ in range(count)]
+            )
 
     with ExitStack() as stack:
         yield connect
@@ -108,8 +113,11 @@ def waiting(edge, server, program):
     def start(name):
         full = server(edge.a, name)
         client = program(edge.g1, "client")
-        client(f"socks = connect_all({name!r}, 80, {CROWD})")
-        await_in_kernel(edge.a, row_of(edge.a, name).real[1], CROWD - 2)
+        port = row_of(edge.a, name).real[1]
+        with stopped(edge.a.role("worker-0")):
+            client(f"socks = connect_all({name!r}, 80, {CROWD})")
+            await_in_kernel(edge.a, port, CROWD)
+        await_in_kernel(edge.a, port, CROWD - 2)
         return full, client
 
     return start
@@ -177,7 +185,7 @@ def test_waiting_clients_pass_to_a_successor_that_is_slow_too(edge, waiting, ser
 @pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_clients_of_a_gateway_wait_for_its_own_host(edge, server, crowd):
     full = server(edge.g1, "near", "--expose", "8001:80", "--at", "gateways")
-    socks = crowd(edge.g1.namespace, ("10.78.0.1", 8001), 50)
+    socks = crowd(edge.g1.namespace, ("10.78.0.1", 8001), 50, pause=edge.g1.role("gateway"))
     await_in_kernel(edge.g1, 8001, 50 - 1 - PENDING)
     assert_served_after_timeouts(full, socks)
     await_open(edge.g1, 0, 0)
@@ -189,13 +197,13 @@ def test_clients_of_a_gateway_wait_while_another_host_drops_their_handshakes(edg
         full = server(edge.a, "far", "--expose", "8002:80", "--at", "gateways")
     finally:
         edge.a.namespace.sysctl("net/core/somaxconn", 4096)
-    assert_served_after_timeouts(full, crowd(edge.g1.namespace, ("10.78.0.1", 8002), 60))
+    assert_served_after_timeouts(full, crowd(edge.g1.namespace, ("10.78.0.1", 8002), 60, pause=edge.g1.role("gateway")))
 
 
 def test_the_waiting_clients_of_a_gateway_go_to_a_new_instance(edge, server, crowd):
     options = "--expose", "8003:80", "--at", "gateways"
     server(edge.g1, "moved", *options)
-    _, *socks = crowd(edge.g1.namespace, ("10.78.0.1", 8003), 20)
+    _, *socks = crowd(edge.g1.namespace, ("10.78.0.1", 8003), 20, pause=edge.g1.role("gateway"))
     await_in_kernel(edge.g1, 8003, len(socks) - PENDING)
     server(edge.a, "moved", *options)("greet(l, 'hello')")
     assert {sock.recv(100) for sock in socks} == {b"hello"}
@@ -236,7 +244,7 @@ def test_a_program_may_open_many_connections_to_a_link_before_it_sends(edge, ser
 def test_clients_wait_for_a_server_of_the_kernel_generator(edge, server, crowd):
     need_hooks()
     full = server(edge.a, "hooked", *KERNEL, "--expose", "8007:80")
-    assert_served_after_timeouts(full, crowd(edge.a.namespace, ("127.0.0.1", 8007), 2))
+    assert_served_after_timeouts(full, crowd(edge.a.namespace, ("127.0.0.1", 8007), 2, pause=edge.a.role("worker-0")))
 
 
 @pytest.mark.extended

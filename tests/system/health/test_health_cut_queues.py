@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from support.program import wait_until
-from system.health.pools import await_states, site, taught
+from system.health.pools import await_states, taught
 from system.kernel.using import need_hooks
 
 WAITING = (Path(__file__).parent / "src/waiting.py").read_text()
@@ -51,8 +51,10 @@ def test_no_client_keeps_waiting(pair, actor_on, request, check, server_options,
     assert [client("count_open(waiting, 0)") for client in clients] == [count, count]
     recoveries = count_recoveries(pair[0])
 
-    site(actor_on(pair[1], name), "b")
+    actor_on(pair[1], name)("greet(listen(80), 'b')")  # connects that are still in progress may go there
     assert [client("count_open(waiting, TIMEOUT)") for client in clients] == [0, 0]
+    if not client_options and count > backlog:
+        assert "b" in clients[0]("[outcome_of(lambda: sock.recv(1).decode()) for sock in waiting]")
     assert not any(client("events(admin, select.POLLIN, 0)") for client in clients)
     assert pair[0].services(name, 80)[0]["state"] == "unhealthy"
     assert count_recoveries(pair[0]) == recoveries

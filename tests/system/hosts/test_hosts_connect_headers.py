@@ -19,6 +19,7 @@ from support.constants import environment_with
 from support.hosts import Host, Hosts
 from support.modes import Person
 from support.program import wait_until
+from system.generators.signalling import stopped
 from system.hosts.by_hand import KEY, Caller, counters, fate, row_of, rows_of, tell, up
 from system.service.acting import Actor
 
@@ -282,10 +283,11 @@ def test_a_header_that_waited_behind_incomplete_and_later_headers_is_accepted_on
     row = row_of(here, "crowded")
     early, *later = [caller.header(row) for _ in range(2 * window.SIZE)]
     with contextlib.ExitStack() as stack:
-        socks = [stack.enter_context(caller.send(row, header)) for header in later[-3:]]
-        for _ in range(2 * arrivals.MAX_HEADERLESS):
-            stack.enter_context(caller.send(row, early[:5]))
-        socks += [stack.enter_context(caller.send(row, early)) for _ in range(2)]
+        with stopped(here.role("worker-0")):  # otherwise it would hold the later clients back
+            socks = [stack.enter_context(caller.send(row, header)) for header in later[-3:]]
+            for _ in range(2 * arrivals.MAX_HEADERLESS):
+                stack.enter_context(caller.send(row, early[:5]))
+            socks += [stack.enter_context(caller.send(row, early)) for _ in range(2)]
         program("greet(l, 'in')")
         assert [fate(sock) for sock in socks] == [b"in"] * 4 + ["reset"]
         assert counted()["header_replayed"] == 1

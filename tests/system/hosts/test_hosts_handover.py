@@ -12,6 +12,7 @@ from appswitch.model.address import pack
 from appswitch.peer import handoff
 from appswitch.table.connections.ends import INGRESS
 from support.program import DEADLINE, wait_until
+from system.generators.signalling import stopped
 from system.hosts.by_hand import Caller, fate, row_of, up
 
 pytestmark = [
@@ -74,14 +75,15 @@ def test_connections_that_wait_for_queue_space(lab, actor_on, port):
         sock.sendall(b"request")
         return sock
 
-    with send() as queued:
+    with stopped(here.role("worker-0")):  # otherwise it would hold the second back
+        queued, held = send(), send()
+    with queued, held:
         server("events(l, select.POLLIN)")
-        with send() as held:
-            await_held(here, 1)
-            replace_worker(here)
-            for sock in (queued, held):
-                server(ECHO)
-                assert fate(sock) == b"request"
+        await_held(here, 1)
+        replace_worker(here)
+        for sock in (queued, held):
+            server(ECHO)
+            assert fate(sock) == b"request"
 
 
 @pytest.mark.not_in("user", reason="the test itself, which is root's, acts as a process of the switch")

@@ -55,10 +55,10 @@ def test_forbidden_requests_in_a_queue_are_never_served(switch, actor_on, worker
     bad = [actor_on(switch, "bad", options=["--transport", way]) for way in ("unix", "tcp")]
     good("cs = [call('db', 80) for _ in range(70)]; [c.send(b'%d' % (n % 10)) for n, c in enumerate(cs)]")
     good("filler = call('db', 81); filler.send(b'f')")
-    for client in bad:
+    for client, waiting in zip(bad, ("begin_call('db', 81)[0]", "begin_shared_call('db', 81)"), strict=True):
         client("cs = [call('db', 80), call('db', 80)]; [c.send(b'!') for c in cs]; cs.pop().close()")
-        client("cs.append(begin_call('db', 81)[0]); outcome_of(lambda: cs[-1].send(b'!'))")  # it waits for room
-    bad[1]("with begin_call('db', 81)[0] as gone: gone.send(b'!')")
+        client(f"cs.append({waiting}); outcome_of(lambda: cs[-1].send(b'!'))")  # it waits for room
+    bad[1]("with begin_shared_call('db', 81) as gone: gone.send(b'!')")
     with socket.create_connection(("127.0.0.1", port), DEADLINE) as outside:
         outside.send(b"!")
         wait_until(lambda: switch.ask("status")["counters"]["exposed"], switch.describe)

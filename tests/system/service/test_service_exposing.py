@@ -7,6 +7,7 @@ import signal
 import socket
 from collections import Counter
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -14,9 +15,12 @@ import pytest
 from support import modes
 from support.program import wait_until
 from support.switch import Switch
+from system.generators.signalling import stopped
 from system.service.acting import Actor, start_actor
 from system.service.exposing import bind, come, listening, one_mode, port, published, refused, until_free
+from system.service.held_ports import is_held
 from system.service.killing import kill, status
+from system.service.loads import roles
 
 __all__ = ["port"]
 
@@ -166,16 +170,29 @@ def test_instances_share_a_port(shared: Switch, actor: Start, port: int) -> None
     until_free(port)
 
 
+def workers_of(switch: Switch) -> list[int]:
+    return [pid for role, pid in roles(switch).items() if role.startswith("worker")]
+
+
+def come_at_once(switch: Switch, port: int, count: int) -> list[socket.socket]:
+    """Connect clients before a worker can hold any of them back."""
+    with ExitStack() as stack:
+        for pid in workers_of(switch):
+            stack.enter_context(stopped(pid))
+        return [come(port) for _ in range(count)]
+
+
 @pytest.mark.slow
 def test_a_full_queue_is_the_kernel_s_to_fill(shared: Switch, actor: Start, port: int) -> None:
     server = actor("slow", options=["--expose", f"{port}:80"])
     server("l = listen(80, backlog=0)")
-    clients = [come(port) for _ in range(20)]
+    clients = come_at_once(shared, port, 20)
     for number, client in enumerate(clients):
         client.sendall(bytes([number]))
     assert server("[take(l)[0].recv(1)[0] for _ in range(20)]") == list(range(20))
     # Those that have not been accepted when the listener goes are reset, as natively.
-    others = [come(port) for _ in range(5)]
+    wait_until(lambda: not any(is_held(pid, port) for pid in workers_of(shared)), lambda: "an open port")
+    others = come_at_once(shared, port, 5)
     assert server("events(l, select.POLLIN)") == select.POLLIN
     server("l.close()")
     until_shut(port)

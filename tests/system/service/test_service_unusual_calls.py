@@ -165,7 +165,8 @@ def test_delayed_connects_wait_for_room_in_the_queue(shared, actor):
     program = actor("narrow")
     program("l = listen(80, backlog=0)")
     injecting.add(shared, "narrow:80", "delay", delay=0.001)
-    program("clients = [call('narrow', 80, AF_INET) for _ in range(3)]")
+    program("clients = [call('narrow', 80, AF_INET), *(begin_call('narrow', 80)[0] for _ in range(2))]")
+    assert program("select.select([], clients[1:], [], 0.2)[1]") == []
     assert program("sorted(take(l)[1] for _ in clients)") == program("sorted(s.getsockname() for s in clients)")
 
 

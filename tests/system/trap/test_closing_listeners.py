@@ -36,11 +36,8 @@ def test_a_listener_closes_while_a_connect_holds_a_place_in_its_queue(tmp_path, 
         carrier = handoff.open_carrier(OLD.listener)
         old.close()
         client = SimpleNamespace(options=SimpleNamespace(transport="unix"))
-        attempt, note = (
-            SimpleNamespace(worker=worker, program=client),
-            handoff.ConnectionAddresses(UNIX, WEB, 1, WEB, 80),
-        )
-        instances._by_carrier(attempt, OLD, carrier, end.fileno(), note)
+        note = handoff.ConnectionAddresses(UNIX, WEB, 1, WEB, 80)
+        instances._by_carrier(worker, client, OLD, carrier, end.fileno(), note)
         carrier.close()
         assert handoff.poll_now(new.fileno())
 

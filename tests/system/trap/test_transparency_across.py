@@ -31,5 +31,5 @@ def test_scenes_of_two_programs_are_as_natively(
         two_workers.run(command, ip=ip, options=options, env={"SCENE_HOST": ip}, cwd=scenes).wait_output("ready")
         compare(two_workers, "across.py", *names, options=options, env={"SCENE_OTHER": str(path)}, differing=differing)
 
-    compare_beside(OTHER_VIP, differing=(*PASSED_LISTENERS, *(["backlog_there"] if transport == "tcp" else [])))
+    compare_beside(OTHER_VIP, differing=PASSED_LISTENERS)
     compare_beside(VIP, *PASSED_LISTENERS)

@@ -19,14 +19,10 @@ FILES = (
 )
 
 OVER_TCP = (
-    "backlog_without_blocking",
-    "backlog_send_timeout",
-    "backlog_listener_closed",
-    "backlog_of_none",
     "connect_without_restart",
     "connect_by_python_with_a_handler",
 )
-"""Scenes with a connection that waits for room in the accept queue, and over TCP stands at once (tcp.py)."""
+"""Scenes in which a signal interrupts a blocking connect() at a full accept queue. Over TCP it does not continue."""
 
 
 @pytest.mark.extended

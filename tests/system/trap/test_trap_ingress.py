@@ -4,12 +4,14 @@ import logging
 import socket
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure
+from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.network import HOST_NETWORK
 
@@ -32,7 +34,7 @@ def test_an_unserved_published_port_is_logged_after_a_delay(caplog: pytest.LogCa
         handle_fd_shortage=None,
     )
     with socket.socket() as port:
-        PublishedPorts().publish(worker, program, {exposure.places()[0]: port.detach()})
+        PublishedPorts(FullListeners(Mock())).publish(worker, program, {exposure.places()[0]: port.detach()})
     [(moment, look)] = timers
     assert 0 < moment <= LISTEN_WARNING_DELAY
     with caplog.at_level(logging.WARNING):

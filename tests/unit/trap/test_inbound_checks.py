@@ -41,7 +41,7 @@ def assert_reset(client, accepted):
 
 def test_no_header_is_awaited_while_memory_is_low(connection, monkeypatch):
     monkeypatch.setattr(memory, "monitor", Mock(is_low=lambda: True))
-    arrivals.Arrivals().admit(Mock(), Mock(), connection[1], SOURCE)
+    arrivals.Arrivals(Mock()).admit(Mock(), Mock(), connection[1], SOURCE)
     assert_reset(*connection)
 
 
@@ -51,7 +51,7 @@ def test_a_valid_header_is_refused_once_replays_can_no_longer_be_detected(connec
     worker, closed = Mock(hosts=Mock(ring=RING), programs={}), Mock(row=replace(row(), state=DOWN), real_port_fd=-1)
     client.sendall(Sender(os.urandom).write(RING, row(), CLIENT, 1, row().vip, 80, ()))
     accepted.recv(1, socket.MSG_PEEK)
-    arrivals.Arrivals().admit(worker, closed, accepted, SOURCE)
+    arrivals.Arrivals(Mock()).admit(worker, closed, accepted, SOURCE)
     assert_reset(client, accepted)
     worker.counters.add.assert_called_once_with("strangers")
 

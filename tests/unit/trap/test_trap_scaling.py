@@ -139,7 +139,7 @@ def test_a_new_listener_examines_only_its_own_published_ports():
         def __eq__(self, other):
             pytest.fail("another service's port was examined")
 
-    ports, worker = PublishedPorts(), Stub(events=Stub(now=float), handle_fd_shortage=None, programs={})
+    ports, worker = PublishedPorts(Stub()), Stub(events=Stub(now=float), handle_fd_shortage=None, programs={})
     with socket.socket() as sock:
         ports._add(worker, PublishedPort(PublishedSocket("127.0.0.1", 80, 80), Address(b"other"), sock, 0))
         ports.changed(worker, Stub(vip=b"ours", port=80, program=1))

@@ -39,8 +39,8 @@ _PATH_TO_VALUE = (20, 1, 3)
 _UNIX_REQUEST = struct.Struct("=BBHIII8s")  # unix_diag_req: family, protocol, padding, states, inode, show, cookie
 _INET_REQUEST = struct.Struct("=BBBBI48s")  # inet_diag_req_v2: family, protocol, extensions, padding, states, socket ID
 _ANY_COOKIE = b"\xff" * 8
-#: Fields of struct unix_diag_msg. The queue's length is in its first attribute.
-_UNIX_INODE, _UNIX_COOKIE, _UNIX_QUEUE = slice(4, 8), slice(8, 16), slice(20, 24)
+#: Fields of struct unix_diag_msg. The queue's length and the backlog are in its first attribute.
+_UNIX_INODE, _UNIX_COOKIE, _UNIX_QUEUE, _UNIX_BACKLOG = slice(4, 8), slice(8, 16), slice(20, 24), slice(24, 28)
 #: Fields of struct inet_diag_msg, which starts with the family and the state. The inode is 0 without an owner.
 _PORT, _PEER_PORT, _PEER_ADDRESS, _INTERFACE = slice(4, 6), slice(6, 8), slice(24, 40), slice(40, 44)
 _ADDRESS = slice(8, 24)
@@ -79,6 +79,13 @@ def unix_queues(netlink: socket.socket) -> dict[int, int]:
     """Return the length of each Unix listener's accept queue by cookie, omitting empty queues."""
     bodies = _unix_sockets(netlink, LISTEN, _SHOW_QUEUE)
     return {_number(body, _UNIX_COOKIE): length for body in bodies if (length := _number(body, _UNIX_QUEUE))}
+
+
+def is_unix_queue_full(netlink: socket.socket, inode: int, cookie: int) -> bool:
+    """Return whether a Unix listener's accept queue is full. It is not if the listener is closed or shut down."""
+    request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, LISTEN, inode, _SHOW_QUEUE, cookie.to_bytes(8, "little"))
+    body = _lookup(netlink, request)
+    return bool(body) and _number(body, _UNIX_QUEUE) > _number(body, _UNIX_BACKLOG) and not _is_shut_down(body)
 
 
 class UnixPeer(NamedTuple):

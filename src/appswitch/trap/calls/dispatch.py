@@ -53,7 +53,7 @@ class ConnectStage(Enum):
     NEW = auto()
     #: An earlier worker has begun it. A fault may still be holding it, which is no new hit.
     RECOVERED = auto()
-    #: It has waited out a fault's delay.
+    #: It has waited out a fault's delay, or has passed the faults and then waited for a full accept queue.
     DELAYED = auto()
     #: It is past the faults, and the other hosts have been asked for its port.
     ASKED = auto()
@@ -68,9 +68,10 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
     Both forms of a connect reach the same server, or get the same error. Only these differences remain:
 
     - A detached connect gets a TCP socket of the host, never a Unix socket, and its source port is chosen before its
-      route. It does not wait for space in a full accept queue: its connection does.
-    - Under the kernel generator, connect() has already succeeded (`is_established`), so an error arrives as a reset.
-      Such a program has neither URLs (step 5) nor listeners outside the table.
+      route.
+    - Under the kernel generator, connect() has already succeeded (`is_established`), so an error arrives as a reset,
+      and it is the connection that waits for a full accept queue. Such a program has neither URLs (step 5) nor
+      listeners outside the table.
     - After a worker's restart, the user who called connect() is unknown. A connect is then refused if a container's
       firewall rules would have to judge it.
     """
@@ -128,6 +129,11 @@ def resume(connect: DetachedConnect, destination: bytes, port: int, stage: Conne
         connect.fail(errno.ENOBUFS)
         if not connect.worker.handle_fd_shortage(error):
             raise
+
+
+def reroute(connect: DetachedConnect) -> None:
+    """Resume a connect that has waited for a full accept queue."""
+    resume(connect, *connect.end.peer, ConnectStage.DELAYED)
 
 
 # executing a decision ------------------------------------------------------------------------------------
@@ -198,7 +204,7 @@ def _to_service(connect: Connect, address: bytes, port: int, reach: Reach) -> in
     if reach.is_redirected:
         _keep_peer(connect, (address, port))
     if not (isinstance(reach, DirectFirst) and ordered[0].remote):
-        return instances.connect(connect, reach, ordered, port)
+        return instances.connect(connect, reach, ordered, port, reroute)
     # A pod on another node can also be reached over the pod network.
     if worker.blocked_hosts.should_try(ordered[0].host):
         pod_network.connect(connect, reach, ordered, port)

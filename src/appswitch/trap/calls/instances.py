@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import _socket
 import errno
-from collections.abc import Sequence
-from contextlib import closing
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
 from functools import partial
 
 from appswitch.model.routing.results import (
@@ -20,47 +21,50 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.answering import answers
 from appswitch.trap.calls.accept import deliver_established
-from appswitch.trap.inbound import ingress_delivery
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
-from appswitch.trap.program import Failure
+from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.sockets import Listener
-from appswitch.trap.transports import full_queue, remote, tcp, unix
+from appswitch.trap.transports import full_queue, held_connects, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import Connect
 from appswitch.trap.transports.detached import DetachedConnect
+from appswitch.trap.transports.held_connects import Reroute
 from appswitch.trap.transports.local_failover import CLOSED, offer
+from appswitch.trap.worker import Worker
+
+#: Room for one connection: a listener with a thread that waits in accept(), or a carrier in its queue.
+Slot = Listener | _socket.socket
 
 
-def connect(client: Connect, reach: Reach, ordered: Sequence[Service], port: int) -> int:
-    """Try each instance in order, and then queue at one whose queue is full. Return 0, or the last one's errno."""
+def connect(client: Connect, reach: Reach, ordered: Sequence[Service], port: int, reroute: Reroute) -> int:
+    """Try each instance in order, and then wait for one whose queue is full. Return 0, or the last one's errno."""
     addresses = client.addresses_for(reach, port)
     if isinstance(client, Attempt):
-        return try_trapped(client, reach, ordered, addresses)
-    return _try_detached(client, reach, ordered, addresses)
+        return try_trapped(client, reach, ordered, addresses, reroute)
+    return _try_detached(client, reach, ordered, addresses, reroute)
 
 
-def try_trapped(attempt: Attempt, reach: Reach, ordered: Sequence[Service], addresses: ConnectionAddresses) -> int:
+def try_trapped(
+    attempt: Attempt, reach: Reach, ordered: Sequence[Service], addresses: ConnectionAddresses, reroute: Reroute
+) -> int:
     """Try the instances for a trapped call, as `connect` describes."""
     worker = attempt.worker
     attempt.reach = reach
     if ordered and _connect_through_gate(attempt, ordered[0], addresses):
         return 0
-    taken, full, untried = offer(worker, ordered, partial(_reserve, attempt), CLOSED)
+    taken, full, untried = offer(worker, ordered, partial(_reserve, worker), CLOSED)
     if taken is not None:
         row, slot = taken
-        if isinstance(slot, Listener):
-            connect_locally(attempt, row.transport, partial(deliver_established, worker, slot), addresses)
-        else:
-            with closing(slot):
-                connect_locally(
-                    attempt, row.transport, partial(_by_carrier, attempt, row, slot), addresses, queued=True
-                )
+        with _delivery(worker, attempt.program, row, slot) as deliver:
+            _select_instance(attempt, row)
+            connect_locally(attempt, row.transport, deliver, addresses, queued=not isinstance(slot, Listener))
         return 0
     code = _try_remote(attempt, untried, addresses) if untried else errno.ECONNREFUSED
     if code and full:
         _select_instance(attempt, full[0])
         handler = partial(attempt.handler, started_at=attempt.started_at)
-        full_queue.wait(attempt, full[0], addresses, partial(worker.handle, handler, attempt.program, attempt.call))
+        retry = partial(worker.handle, handler, attempt.program, attempt.call)
+        full_queue.wait(attempt, full[0], addresses, retry, reroute)
         return 0
     attempt.row = None
     attempt.server_program = 0
@@ -77,46 +81,70 @@ def _connect_through_gate(attempt: Attempt, row: Service, addresses: ConnectionA
 
 
 def _try_detached(
-    client: DetachedConnect, reach: Reach, ordered: Sequence[Service], addresses: ConnectionAddresses
+    client: DetachedConnect, reach: Reach, ordered: Sequence[Service], addresses: ConnectionAddresses, reroute: Reroute
 ) -> int:
     worker = client.worker
-    if ordered[0].remote:
-        return remote.dial(client, reach, addresses.server_port, ordered)
-    with client.local_connection(ordered) as (theirs, complete):
-        taken, full, untried = offer(
-            worker, ordered, lambda row: ingress_delivery.deliver_to(worker, row, theirs, addresses)
-        )
-        if taken is None:
-            code = remote.dial(client, reach, addresses.server_port, untried) if untried else errno.ECONNREFUSED
-            if not (code and full):
-                return code
-            if not worker.backlog_waiters.has_room(full[0].cookie):
-                worker.counters.add("backlog_full")
-                return errno.ENOBUFS
-            full_queue.put(worker, full[0], theirs.fileno(), addresses, client.program)
-        transport = client.flow_transport or "tcp"
-        worker.counters.add(transport)
-        worker.flows.reached(client.program.number, reach, taken[0] if taken else full[0], transport, client.started_at)
-        complete()
+    taken, full, untried = offer(worker, ordered, partial(_reserve, worker), CLOSED)
+    if taken is not None:
+        row, slot = taken
+        with _delivery(worker, client.program, row, slot) as deliver:
+            _complete_detached(client, reach, row, deliver, addresses)
+        return 0
+    code = remote.dial(client, reach, addresses.server_port, untried) if untried else errno.ECONNREFUSED
+    if not (code and full):
+        return code
+    if not client.is_established:
+        held_connects.wait(client, reach, full[0], reroute)
+        return 0
+    # It is too late to hold the client back, so its connection waits.
+    if not worker.backlog_waiters.has_room(full[0].cookie):
+        worker.counters.add("backlog_full")
+        return errno.ENOBUFS
+    put = partial(full_queue.put, worker, full[0], client=client.program)
+    _complete_detached(client, reach, full[0], put, addresses)
     return 0
 
 
-def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket:
+def _complete_detached(
+    client: DetachedConnect, reach: Reach, row: Service, deliver: unix.Deliver, addresses: ConnectionAddresses
+) -> None:
+    """Connect the client to an instance of this host, and pass the server's socket to `deliver`."""
+    worker = client.worker
+    with client.local_connection([row]) as (theirs, complete):
+        if row.uid != os.geteuid():
+            os.fchown(theirs.fileno(), row.uid, -1)  # for `ss`, and for routing rules by user
+        deliver(theirs.fileno(), addresses)
+        transport = client.flow_transport or "tcp"
+        worker.counters.add(transport)
+        worker.flows.reached(client.program.number, reach, row, transport, client.started_at)
+        complete()
+
+
+def _reserve(worker: Worker, row: Service) -> Slot:
     """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue."""
-    listener = _select_instance(attempt, row)
-    if listener is not None and listener.waiting and attempt.worker.listeners.accepting.has_waiters(listener):
+    listener = worker.listeners.get(row.cookie)
+    if listener is not None and listener.waiting and worker.listeners.accepting.has_waiters(listener):
         return listener
     return handoff.open_carrier(row.listener)
 
 
-def _select_instance(attempt: Attempt, row: Service) -> Listener | None:
-    """Record the chosen instance in the attempt, for the TCP transport. Returns its listener if this worker has it."""
+@contextmanager
+def _delivery(worker: Worker, client: TrappedProgram, row: Service, slot: Slot) -> Iterator[unix.Deliver]:
+    """Yield the function that passes the server's socket to a reserved slot, and release an unused slot afterwards."""
+    if isinstance(slot, Listener):
+        yield partial(deliver_established, worker, slot)
+    else:
+        with closing(slot):
+            yield partial(_by_carrier, worker, client, row, slot)
+
+
+def _select_instance(attempt: Attempt, row: Service) -> None:
+    """Record the chosen instance in the attempt, for the TCP transport."""
     listener = attempt.worker.listeners.get(row.cookie)
     attempt.row = row
     attempt.dual = row.dual
     attempt.server_program = row.program
     attempt.window = listener.options.get(RECEIVE_BUFFER) if listener else read_window(row.cookie)
-    return listener
 
 
 def connect_locally(
@@ -135,13 +163,18 @@ def connect_locally(
 
 
 def _by_carrier(
-    attempt: Attempt, row: Service, carrier: _socket.socket, server_fd: int, addresses: ConnectionAddresses
+    worker: Worker,
+    client: TrappedProgram,
+    row: Service,
+    carrier: _socket.socket,
+    server_fd: int,
+    addresses: ConnectionAddresses,
 ) -> None:
     """Send the server's socket over a carrier, which already has a place in the listener's queue."""
     try:
         answers.send_carrier(carrier, server_fd, addresses)
     except OSError:  # the listener has just closed
-        full_queue.put(attempt.worker, row, server_fd, addresses, attempt.program)
+        full_queue.put(worker, row, server_fd, addresses, client)
 
 
 def _try_remote(attempt: Attempt, rows: Sequence[Service], addresses: ConnectionAddresses) -> int:

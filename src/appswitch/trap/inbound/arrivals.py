@@ -5,8 +5,9 @@ header is verified and policy allows it does the program get the socket, with it
 detected by the listener's `windows` of counters, which start anew with each *epoch*, a random id in the header. A
 listener's `row` is its entry in the service table. Once it has closed, its connections go to its `successors`.
 
-While a connection waits for space in the listener's queue, the real port does not accept. Further clients then wait in
-the kernel, and their headers are verified and judged by the policy when their turn comes.
+While the listener's queue is full (`full_listeners`), the real port ignores new clients, whose connects thus stay in
+progress. While a connection waits for space there, the port does not accept either. Those that it has already completed
+then wait in the kernel, and their headers are verified and judged by the policy when their turn comes.
 
 A connection's header must arrive within 10 seconds, or 130 if its address has sent a valid one before. Only a limited
 number of connections may wait for theirs.
@@ -36,6 +37,7 @@ from appswitch.header.keys import KeyRing
 from appswitch.header.refused import HeaderRefused, Truncated
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets import handshake_hold
 from appswitch.model.address import pack, show
 from appswitch.model.apps import app_tags
 from appswitch.model.policy.party import Party
@@ -43,7 +45,7 @@ from appswitch.model.policy.verdict import remote_client
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
 from appswitch.model.telemetry.flow import to_instance
-from appswitch.peer import singleton_mark
+from appswitch.peer import handoff, singleton_mark
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
@@ -52,6 +54,7 @@ from appswitch.table.connections.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory
 from appswitch.trap.calls import accept
 from appswitch.trap.inbound import successors
+from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.sockets import Admitted, Listener
 from appswitch.trap.worker import Worker
 
@@ -71,7 +74,8 @@ _MAX_KNOWN_HOSTS = 4096
 class Arrivals:
     """The connections from other hosts that one worker has accepted, but not yet delivered."""
 
-    def __init__(self) -> None:
+    def __init__(self, full_listeners: FullListeners) -> None:
+        self._full_listeners = full_listeners
         max_fds, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self._from_strangers = HeaderReader(min(MAX_WAITING, max_fds // 8), MAX_HEADERLESS)
         max_late = min(MAX_LATE_HEADERS, max_fds // 4)
@@ -81,6 +85,8 @@ class Arrivals:
         self._queued: Counter[int] = Counter()
         #: The real ports whose listeners have had a full queue.
         self._crowded = WeakSet[Acceptor]()
+        #: The real ports whose queues may have sockets that are still held (`handshake_hold`).
+        self._recently_held = WeakSet[Acceptor]()
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
 
@@ -94,7 +100,34 @@ class Arrivals:
             self.admit(worker, listener, socket_of(fd), address[:2])
 
         on_ready = partial(self.on_ready, worker, listener)
-        return Acceptor(worker.events, listener.real_port_fd, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
+        fd = listener.real_port_fd
+        acceptor = Acceptor(worker.events, fd, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
+        if worker.hosts.node.host:
+            if handshake_hold.is_held(fd) or handoff.poll_now(fd):  # it comes from another worker
+                self._set_held(listener, acceptor, False)
+            self._full_listeners.watch(worker, listener)
+        return acceptor
+
+    def hold_if_full(self, listener: Listener, is_full: bool) -> None:
+        """Let a listener's real ports ignore new clients if its queue is full, and otherwise admit them."""
+        if is_full:
+            listener.full_at = time.monotonic()
+        for acceptor in _acceptors(listener):
+            if is_full != handshake_hold.is_held(acceptor.fd):
+                self._set_held(listener, acceptor, is_full)
+
+    def _set_held(self, listener: Listener, acceptor: Acceptor, should_hold: bool) -> None:
+        handshake_hold.set_held(acceptor.fd, should_hold)
+        self._recently_held.add(acceptor)
+        listener.admitted.clear()  # the C extension does not release the sockets that it accepts
+
+    def _may_have_held_sockets(self, listener: Listener) -> bool:
+        """Return whether a socket that is accepted at one of the listener's real ports may need to be released."""
+        recent = [acceptor for acceptor in _acceptors(listener) if acceptor in self._recently_held]
+        if any(handshake_hold.is_held(acceptor.fd) or handoff.poll_now(acceptor.fd) for acceptor in recent):
+            return True
+        self._recently_held.difference_update(recent)
+        return False
 
     def take(self, worker: Worker, listener: Listener) -> None:
         """Admit the connections that wait at a listener's real port, and at its previous one if that is still open."""
@@ -105,6 +138,7 @@ class Arrivals:
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""
     ) -> None:
         """Take ownership of a connection, and read its header. `received` is what a previous worker has read of it."""
+        handshake_hold.release(sock.fileno())
         if worker.hosts.ring is None:
             _reject_unidentified(worker, listener, sock, address)
             return
@@ -142,7 +176,7 @@ class Arrivals:
         worker.flows.audit(verdict, client, 0, listener.row.label, (header.server, header.server_port))
         if singleton := app_tags.singleton_label(header.tags):
             singleton_mark.put(sock.fileno(), singleton)  # the C extension does not, so it must not admit this client
-        elif core.unavailable_reason() is None and not verdict.audit:
+        elif core.unavailable_reason() is None and not verdict.audit and not self._may_have_held_sockets(listener):
             _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for `ss`, and for routing rules by user
@@ -175,6 +209,8 @@ class Arrivals:
                 self._end_wait(listener)
 
         worker.backlog_waiters.hold(full, sock.fileno(), addresses, retry)
+        if listener.row.state != DOWN:
+            self._full_listeners.check(worker, listener)
 
     def _prepare_for_crowd(self, acceptor: Acceptor) -> None:
         if acceptor in self._crowded:

@@ -4,8 +4,8 @@ The program receives the accepted socket itself, so there is no proxy, and it se
 client has no tags, so `--expose` is its permission unless a policy forbids it.
 
 A port listens only while one of its programs has a listener that takes connections. Otherwise it is shut down, but
-stays bound (`switch.published_ports`). When all accept queues are full, the worker stops accepting, so the kernel's
-queue fills as it would natively. While a container listens, its ports are also bound in the network namespace that its
+stays bound (`switch.published_ports`). While all accept queues are full (`full_listeners`), it ignores new clients, and
+the worker stops accepting. While a container listens, its ports are also bound in the network namespace that its
 *engine* (Docker, Kubernetes) made. A `row` describes a listener.
 
 The socket inherits its listener's options, and getsockname() gives the program's virtual address. An IPv4 client of an
@@ -25,6 +25,7 @@ from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets import handshake_hold
 from appswitch.linux.sockets.sockopt import SO_ACCEPTCONN
 from appswitch.linux.sockets.view import View, release, view
 from appswitch.model.address import pack
@@ -40,6 +41,7 @@ from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.listening import BACKLOG
 from appswitch.peer.tcp import reset, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
+from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.program import TrappedProgram
@@ -75,7 +77,8 @@ class PublishedPort:
 
 
 class PublishedPorts:
-    def __init__(self) -> None:
+    def __init__(self, full_listeners: FullListeners) -> None:
+        self._full_listeners = full_listeners
         #: By virtual IP, `endpoint` and `engine_program`.
         self._ports: dict[tuple[bytes, PublishedSocket, int], PublishedPort] = {}
         #: The same ports by the virtual IP and port that they lead to.
@@ -90,7 +93,7 @@ class PublishedPorts:
                 os.close(fd)
             published.programs.add(program.number)
             published.table_version = -1  # discards the cached backends
-            self._update_listening(worker, published)
+            self._on_new_backends(worker, published)
         if program.network.is_engine_namespace:
             for row in worker.table.services(program.number, TCP):
                 self.changed(worker, row)
@@ -141,6 +144,7 @@ class PublishedPorts:
         if not self._by_service[service]:
             del self._by_service[service]
         published.programs.clear()
+        handshake_hold.release(published.sock.fileno())  # other workers may still serve it
         self._unwatch(worker, published)
         if published.held is not None:
             published.held[0].close()
@@ -150,7 +154,22 @@ class PublishedPorts:
         """Update the ports of a listener that was added or removed."""
         self._bind_in_own_network(worker, row)
         for published in list(self._by_service.get((row.vip, row.port), ())):
-            self._update_listening(worker, published)
+            self._on_new_backends(worker, published)
+
+    def _on_new_backends(self, worker: Worker, published: PublishedPort) -> None:
+        """Update a port whose listeners have changed. It admits clients until they are found to be full."""
+        handshake_hold.release(published.sock.fileno())
+        for row in self._backends(worker, published):
+            if (listener := worker.listeners.get(row.cookie)) is not None:
+                self._full_listeners.watch(worker, listener)
+        self._update_listening(worker, published)
+
+    def hold_if_full(self, worker: Worker, row: Service, is_full: bool) -> None:
+        """Let each port of a listener ignore new clients if that `is_full`, and so are the port's other listeners."""
+        for published in self._by_service.get((row.vip, row.port), ()):
+            cookies = {backend.cookie for backend in self._backends(worker, published)}
+            others = (self._full_listeners.is_full(worker, cookie) for cookie in cookies - {row.cookie})
+            handshake_hold.set_held(published.sock.fileno(), is_full and row.cookie in cookies and all(others))
 
     def _bind_in_own_network(self, worker: Worker, row: Service) -> None:
         program = worker.programs.get(row.program)
@@ -219,6 +238,7 @@ class PublishedPorts:
 
     def _on_accept(self, worker: Worker, published: PublishedPort, fd: int, address: tuple[str, int]) -> None:
         sock = socket_of(fd)
+        handshake_hold.release(fd)
         reset_on_close(sock)
         self._admit(worker, published, (sock, address[0], address[1]))
 
@@ -250,6 +270,8 @@ class PublishedPorts:
             published.held_for = (ours[-1], addresses_for(ours[-1])) if ours else None
             self._unwatch(worker, published)
             worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_held(worker, published))
+            for listener in filter(None, (worker.listeners.get(row.cookie) for row in ours)):
+                self._full_listeners.check(worker, listener)
             return False
         worker.counters.add("exposed_refused")
         reset(sock)

@@ -4,7 +4,7 @@ Each works on an `Attempt`, which holds the caller's socket and can replace it. 
 its own namespace. If a side asks for that, `unix` replaces it with one end of a Unix pair instead. `remote` reaches
 another host, and `egress` the outside. `gateway` and `proxy` reach it through one of those.
 `pod_network` serves pods when another node's real ports are blocked. `full_queue` has the connects that wait for
-space in an accept queue.
+space in an accept queue, and `held_connects` those of them that have a placeholder.
 
 A connect() that needs an answer from the network first runs in `background`. The program holds a *placeholder*
 meanwhile, a TCP socket that stays in SYN_SENT, and gets the real socket when it asks for the result. If it never asks,

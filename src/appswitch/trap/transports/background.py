@@ -10,10 +10,10 @@ the result of a non-blocking one: getsockopt(SO_ERROR), and another connect(). A
 
 Only the process that asks could get the real socket. So the data is also copied if the program has forked meanwhile.
 
-Besides proxies, egress gateways and hidden failovers, two cases need this. One is a port that is not in the table yet,
-if other hosts have the destination's name (`calls.unknown_port`). The other is a header that cannot travel in the SYN:
-bit 0 of the host's `net.ipv4.tcp_fastopen` is off, the header is too long, or the network has dropped such packets in
-the last 10 minutes.
+Besides proxies, egress gateways, full accept queues and hidden failovers, two cases need this. One is a port that is
+not in the table yet, if other hosts have the destination's name (`calls.unknown_port`). The other is a header that
+cannot travel in the SYN: bit 0 of the host's `net.ipv4.tcp_fastopen` is off, the header is too long, or the network has
+dropped such packets in the last 10 minutes.
 
 After a failure, a read or a write gives ECONNRESET instead of the true error.
 

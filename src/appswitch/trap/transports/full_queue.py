@@ -4,15 +4,15 @@ A connection is queued by a *carrier*, a Unix connection to the listener that pa
 addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes the server's
 listener.
 
-A TCP socket cannot be held back in its handshake with an acceptor. So a non-blocking `connect()` succeeds immediately,
-while the connection waits in the switch for room in the queue. A blocking `connect()` waits. If a signal interrupts it,
-the program has to call it again, unless calls are restarted. A repeated blocking `connect()` waits too, even if the
-first one has left its connection waiting in the switch. A Unix pair looks as if it were connecting meanwhile.
+A blocking `connect()` is parked. One that must return while it is in progress leaves its caller with a placeholder
+(`held_connects`), or with a Unix pair that looks as if it were connecting. If neither is possible, it succeeds at once,
+and the connection waits in the switch. A repeated blocking `connect()` then waits until that has been queued.
 """
 
 from __future__ import annotations
 
 import errno
+import math
 import os
 import select
 import socket
@@ -34,18 +34,20 @@ from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
-from appswitch.trap.transports import tcp, unix
+from appswitch.trap.transports import held_connects, tcp, unix
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
+from appswitch.trap.transports.held_connects import Reroute
 from appswitch.trap.transports.local_failover import CLOSED, replacement
 from appswitch.trap.worker import Worker
 
 
-def wait(attempt: Attempt, row: Service, addresses: ConnectionAddresses, retry: Callable[[], None]) -> None:
+def wait(
+    attempt: Attempt, row: Service, addresses: ConnectionAddresses, retry: Callable[[], None], reroute: Reroute
+) -> None:
     """Make the caller wait for space in the instance's queue, and leave the call blocked or answer it.
 
-    Over TCP, a non-blocking connect() succeeds at once, and its connection is queued later. A blocking one is parked,
-    and `retry` restarts it. Only that needs no descriptor, so when the worker can spare none, a non-blocking connect()
-    raises Failure. With a Unix pair, the caller gets a socket that looks like it is connecting.
+    `retry` restarts a parked call, and `reroute` a connect that has a placeholder. Only the former needs no descriptor,
+    so when the worker can spare none, a non-blocking connect() raises Failure.
     """
     worker = attempt.worker
     nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)
@@ -74,15 +76,17 @@ def wait(attempt: Attempt, row: Service, addresses: ConnectionAddresses, retry: 
                     waiting.park(attempt.program, attempt.call, ours)
                 on_failure.pop_all()
                 return
+    deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
+    returns_early = nonblocking or interrupt or deadline != math.inf
+    if has_room and returns_early and held_connects.begin(attempt, row, addresses, reroute, interrupt=interrupt):
+        return
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
         tcp.connect(attempt, partial(_hold_connection, attempt, row), addresses, interrupt=interrupt)
     else:
         if tracer is not None:
             tracer.on_full_queue(attempt.cookie)
         parked = worker.pending.park(attempt.program, attempt.call)
-        worker.pending.time_out(
-            parked, attempt.cookie, deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS
-        )
+        worker.pending.time_out(parked, attempt.cookie, deadline, errno.EINPROGRESS)
         worker.backlog_waiters.wait(row.cookie, lambda: parked.resume(retry))
 
 
