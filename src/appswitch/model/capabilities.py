@@ -23,12 +23,15 @@ HOSTS_CACHE = "hosts-cache"
 FORWARDERS = "forwarders"
 #: `exclusive-ports = "cluster"` in an application file.
 CLUSTER_PORTS = "cluster-ports"
+#: `--transport no-unix`.
+NO_UNIX_TRANSPORT = "no-unix-transport"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 _ADDED_IN_0_5 = (INSTANCES, ROW_QUERIES, EGRESS_REPORT)
 _ADDED_IN_0_6 = (HOSTS_CACHE,)
 _ADDED_IN_0_7 = (FORWARDERS,)
 _ADDED_IN_0_8 = (CLUSTER_PORTS,)
+_ADDED_IN_0_9 = (NO_UNIX_TRANSPORT,)
 _OF_FEATURES = (
     *ADDED_IN_0_2,
     *_ADDED_IN_0_3,
@@ -37,6 +40,7 @@ _OF_FEATURES = (
     *_ADDED_IN_0_6,
     *_ADDED_IN_0_7,
     *_ADDED_IN_0_8,
+    *_ADDED_IN_0_9,
 )
 CURRENT = tuple(dict.fromkeys([*_OF_FEATURES, *(name for field in FIELDS for name in field.capabilities)]))
 

@@ -92,9 +92,10 @@ class ProgramSpec:
     )
     transport = OneOf(
         "KIND",
-        "how it connects on this host: tcp; unix, which is faster, but makes some programs lose data; or auto, which "
-        "is TCP unless the other side asks for unix (default: as `up --transport`)",
-        ("auto", "tcp", "unix"),
+        "how it connects on this host: tcp; unix, which is faster, but makes some programs lose data; auto, which is "
+        "TCP unless the other side asks for unix; or no-unix, which is like tcp, but connects directly to servers of "
+        "the kernel generator (default: as `up --transport`)",
+        ("auto", "tcp", "unix", "no-unix"),
         group=REACHING,
         since="0.1.0",
         harmless=True,
