@@ -41,6 +41,7 @@ Files that outlive a switch:
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
     the keeper's documents   0.1.0   switch/fd_store.py, switch/registry.py
+    counts of filters        0.9.0   switch/registry.py
     the standby's snapshot   0.3.0   switch/standby/snapshot.py
     its policy ID and grants 0.7.0   switch/standby/access.py
     its holds                0.8.0   switch/standby/holds.py
@@ -78,6 +79,7 @@ Between the processes of one host:
     worker and relay         0.2.0                       model/cluster/relay_messages.py
     worker and tracer        0.3.0                       channel/tracer_protocol.py
     worker and signal tracer 0.5.0                       channel/signal_tracer_protocol.py
+    its reviews and pauses   0.9.0                       channel/signal_tracer_protocol.py
     notices for a runner     0.4.0                       channel/notices.py
     a command and its runner 0.3.0                       features/apps/runner/server.py
     a runner's variables     0.9.0                       features/apps/runner/server.py

@@ -215,6 +215,7 @@ class AttachProgram(Message, op="attach_program"):
     report: Fd | None = None  # the socket to its reporter of denials (`--egress-report`)
     proxy_password: str = ""  # not among the options, which are listed
     pid: int = 0  # its first process
+    is_tracing_paused: bool = False  # as after `PauseTracing`
 
 
 class AttachSignalTracer(Message, op="attach_signal_tracer"):
@@ -222,6 +223,13 @@ class AttachSignalTracer(Message, op="attach_signal_tracer"):
 
     number: int
     link: Fd
+
+
+class PauseTracing(Message, op="pause_tracing"):
+    """Tells a worker that `appswitch debug` has begun or ended, during which it has no process traced."""
+
+    number: int
+    is_paused: bool
 
 
 class OpenPorts(Message, op="open_ports"):

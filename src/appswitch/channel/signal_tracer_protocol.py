@@ -1,7 +1,7 @@
 """The binary protocol between a worker and a program's signal tracer (`run --restart-calls`).
 
 They share a SOCK_SEQPACKET socket pair, the *link*. Neither side blocks on it, and both continue without an answer that
-is late. Tracers outlive upgrades, so this format must not change. Unknown kinds are ignored.
+is late. Tracers outlive upgrades, so this format may only gain kinds. Unknown kinds are ignored.
 """
 
 from __future__ import annotations
@@ -37,6 +37,12 @@ ATTACH_PROGRAM = 9
 #: From the worker: set this thread's signal mask to `serial`, and examine its process `value`. The tracer sends the
 #: packet back when the mask is set, with 1 in `call`, or when it cannot attach.
 TAKE_OVER = 10
+#: From the tracer: it wants to stop threads of this process. The worker sends the packet back once it expects that.
+PREPARE = 11
+#: From the supervisor: send RELEASED for each process that has handlers, and is not traced.
+SEARCH = 12
+#: From the supervisor, before it closes the link for a debugger: end the transfers that would keep the tracer running.
+END_TRANSFERS = 13
 
 
 class TracerPacket(NamedTuple):

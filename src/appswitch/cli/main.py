@@ -35,6 +35,7 @@ COMMANDS = {
     "top": "show services' rates, refusals and latency, live",
     "ui": "open a live map of who talks to whom in your browser",
     "inspect": "show the details of one service or program",
+    "debug": "let a debugger or profiler attach to a running program",
     "resolve": "show what a connection to a name would do, and why",
     "wait": "wait until a service is up",
     "forward": "reach a service from outside, or name an outside server",

@@ -56,8 +56,8 @@ class ControlConnection:
     def close(self) -> None:
         self._sock.close()
 
-    def set_timeout(self, seconds: float) -> None:
-        """Wait this long for each reply, instead of `TIMEOUT`."""
+    def set_timeout(self, seconds: float | None) -> None:
+        """Wait this long for each reply, instead of `TIMEOUT`. None sets no limit."""
         self._sock.settimeout(seconds)
 
     def request(self, request: ControlRequest, fds: Sequence[int] = ()) -> wire.Message:

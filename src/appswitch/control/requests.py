@@ -233,6 +233,12 @@ class ChangeTags(ControlRequest, op="tag"):
     missing_ok: bool = False
 
 
+class AdmitDebugger(ControlRequest, op="debug"):
+    """Keeps the signal tracers away from the `target` programs until this connection closes. Returns their IDs."""
+
+    target: str
+
+
 class GetAllowLists(ControlRequest, op="allow_lists"):
     """Returns the allow lists of the `target` programs, or else of all programs that have one."""
 

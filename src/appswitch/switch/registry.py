@@ -80,6 +80,10 @@ class ProgramEntry:
     chose_egress: bool = False
     #: With `--restart-calls auto`, the name of the first call that a signal has made fail.
     interrupted_call: str | None = None
+    #: How many seccomp filters it had at its start. For a program that 0.8.0 or earlier has started, this is 1.
+    seccomp_filters: int = 1
+    #: Whether `appswitch debug` runs for it. This is not saved, because that command asks the next supervisor again.
+    is_tracing_paused: bool = field(default=False, compare=False, repr=False)
     #: Whether it has asked for an io_uring without `--io-uring`.
     was_denied_ring: bool = False
     #: The password of its proxy. It is not among the options, because those are in the table and in listings.
@@ -178,6 +182,7 @@ class ProgramEntry:
             "container": self.container,
             "chose_egress": self.chose_egress,
             "interrupted_call": self.interrupted_call,
+            "seccomp_filters": self.seccomp_filters,
             "was_denied_ring": self.was_denied_ring,
             "proxy_password": self.proxy_password,
             "profile": self.profile,
@@ -203,6 +208,7 @@ class ProgramEntry:
         entry.container = Container.from_document(document["container"]) if document.get("container") else None
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
         entry.interrupted_call = document.get("interrupted_call")
+        entry.seccomp_filters = document.get("seccomp_filters", 1)
         entry.was_denied_ring = document.get("was_denied_ring", False)
         entry.proxy_password = document.get("proxy_password", "")
         entry.profile = document.get("profile", "")

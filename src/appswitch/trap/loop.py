@@ -67,6 +67,11 @@ log = logging.getLogger("appswitch.worker")
 _DETACH_BATCH = 8
 
 
+def _pause_tracing(program: TrappedProgram, is_paused: bool) -> None:
+    if program.handler_watch is not None:
+        program.handler_watch.set_paused(is_paused)
+
+
 def _unknown(_: Worker, program: TrappedProgram, call: Call) -> None:
     """Fail a call of a refused program, or one trapped by a filter that another client of the control socket made."""
     program.answer(call, errno.ENOSYS)
@@ -213,6 +218,8 @@ class WorkerLoop:
                 self._attach(message)
             case messages.AttachSignalTracer(number, link):
                 self._attach_signal_tracer(number, link)
+            case messages.PauseTracing(number, is_paused) if program := self._worker.programs.get(number):
+                _pause_tracing(program, is_paused)
             case messages.ReleaseListener(cookie):
                 for extension in self._extensions:
                     extension.release_listener(cookie)
@@ -351,6 +358,8 @@ class WorkerLoop:
         """Start a program's health checks and the search for its signal handlers, and accept on its ports."""
         if program.options.allows_signal_tracer and not program.options.restarts_all_calls:
             self._handler_search.attach(program, message.pid, partial(self._answer, program))
+        if message.is_tracing_paused:
+            _pause_tracing(program, is_paused=True)
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
         self._open_ports(program, dict(zip(message.places, message.ports, strict=True)))
 

@@ -151,6 +151,9 @@ class HandlerWatch(Protocol):
     def on_new_caller(self, call: Call) -> bool:
         """Look at a caller that is not in `known_callers`. Return True if its call must not be answered now."""
 
+    def set_paused(self, is_paused: bool) -> None:
+        """Leave the program's processes to a debugger from outside, or search them again."""
+
     def on_tracer_started(self) -> None: ...
 
     def on_tracer_ended(self) -> None: ...
@@ -164,7 +167,7 @@ class HandlerWatch(Protocol):
         """Record the mask of the signals for which a process's handlers have SA_RESTART."""
 
     def on_released(self, pid: int) -> None:
-        """Record that a traced process has executed another command."""
+        """Record that a process is no longer traced, and have it examined again if it has new handlers."""
 
 
 class TrappedProgram:

@@ -62,6 +62,7 @@ def main(values: Values) -> int:
         ),
         ReportTable(("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
         ReportTable(("PROGRAM", "ACCESS", "PATH"), [row for program in programs for row in _sandbox_rows(program)]),
+        ReportTable(("PROGRAM", "TRACED", "NAME", "REASON"), [row for each in programs for row in _traced_rows(each)]),
         _table("PROGRAM LOCAL PEER SIDE TRANSPORT", result["connections"]),
         _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"], denials.CELLS, "DESTINATION"),
     ]
@@ -81,7 +82,13 @@ def _sandbox_rows(program: Row) -> list[tuple[int, str, str]]:
     return [(program["id"], access, path) for access, paths in paths_by_access.items() for path in paths]
 
 
+def _traced_rows(program: Row) -> list[tuple[int, int, str, str]]:
+    return [(program["id"], row["pid"], row["name"], row["reason"]) for row in program.get("traced", ())]
+
+
 def _restart_lines(program: Row) -> list[tuple[str, str]]:
+    if program.get("tracing_paused"):
+        return [("restart calls", f"off for program {program['id']} while `appswitch debug` runs")]
     if program["options"].get("trap_epoll"):
         return [("trap epoll", "on"), ("restart calls", "always")]
     if call := program.get("interrupted_call"):
@@ -111,9 +118,10 @@ It shows the identity, the programs and connections on this host, the listeners 
 each one that is not up, and the last 20 denials. Only an instance's own host shows the reason for its state.
 For a container of this host, it shows whether its path is direct or its engine's network, and why.
 For a sandbox, it shows the access to each path: write, read, private (empty and in memory) or hidden.
+It lists each process that AppSwitch traces, with the reason. `appswitch debug` lets a debugger attach to those.
 
 JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options,
-interrupted_call, io_uring_denied, path and path_reason], services: [as `services`], connections: [as
-`ps --connections`], denials: [as `denials`]}.""",
+interrupted_call, traced: [{pid, name, reason}], tracing_paused, io_uring_denied, path and path_reason],
+services: [as `services`], connections: [as `ps --connections`], denials: [as `denials`]}.""",
     takes_args=True,
 )

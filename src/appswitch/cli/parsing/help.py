@@ -23,7 +23,7 @@ ABOUT = (
 FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
 #: The commands, grouped by task.
 GROUPS = {
-    "Run programs": ("run", "profile", "app", "forward", "wait", "ps", "tag", "drain", "undrain", "stop"),
+    "Run programs": ("run", "profile", "app", "forward", "wait", "ps", "tag", "debug", "drain", "undrain", "stop"),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
     "Control access": ("policy", "allow", "denials", "resolve", "fault"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
@@ -50,6 +50,7 @@ EXAMPLES = {
     "stop": ("web --drain 30s",),
     "services": ("", "--filter 'name=web-*' --watch"),
     "inspect": ("web",),
+    "debug": ("web -- py-spy dump --pid 4242", "4242 -- gdb -p 4242", "db"),
     "flows": ("--to web --since 10m", "--verdict denied --follow"),
     "events": ("--since 1h", "--follow"),
     "top": ("--all-hosts",),

@@ -33,6 +33,8 @@ PF_FORKNOEXEC = 0x40
 _PF_EXITING = 0x4
 _NO_LOGIN = 0xFFFFFFFF
 _MAX_MAP_SIZE = 256 << 10
+#: The start of /proc/PID/status, up to its tracer, is shorter than this.
+_STATUS_HEAD_SIZE = 512
 _IGNORED_BY_DEFAULT = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH))
 
 
@@ -107,6 +109,13 @@ def signal_masks(tid: int) -> SignalMasks:
 def is_runnable(tid: int) -> bool:
     """Return whether a thread is running, or is waiting for a processor."""
     return "\nState:\tR" in read_text(f"/proc/{tid}/status")
+
+
+def tracer_of(tid: int) -> int:
+    """Return the process that traces a thread, or 0 if it has none or has exited."""
+    with suppress(OSError), open(f"/proc/{tid}/status", "rb", buffering=0) as file:
+        return int(file.read(_STATUS_HEAD_SIZE).partition(b"\nTracerPid:\t")[2].partition(b"\n")[0] or 0)
+    return 0
 
 
 def is_stopped_by_tracer(tid: int) -> bool:

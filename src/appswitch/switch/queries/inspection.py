@@ -10,8 +10,9 @@ from appswitch.model.options import allow_list
 from appswitch.model.sandbox import layout
 from appswitch.switch import short_names
 from appswitch.switch.api import documents
+from appswitch.switch.queries import traced_processes
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
-from appswitch.switch.queries.rows import InspectedProgramRow, InspectionRow, ProgramRow
+from appswitch.switch.queries.rows import InspectedProgramRow, InspectionRow, ProgramRow, TracedProcessRow
 from appswitch.switch.queries.view import Row, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
@@ -84,14 +85,18 @@ def compose(
         "owners": sorted({row["uid"] for row in rows}),
         "tags": sorted({tag for row in rows for tag in row["tags"]}),
         "engine_tags": sorted({tag for row in rows for tag in row["engine_tags"]}),
-        "programs": [_inspected(table, row, entry) for row, entry in zip(programs, entries, strict=True)],
+        "programs": [
+            _inspected(table, *each) for each in zip(programs, entries, traced_processes.of(entries), strict=True)
+        ],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],
         "denials": [row for row in denials if row["program"] in numbers or row["service"] in labels][-_MAX_DENIALS:],
     }
 
 
-def _inspected(table: Table, row: ProgramRow, entry: ProgramEntry) -> InspectedProgramRow:
+def _inspected(
+    table: Table, row: ProgramRow, entry: ProgramEntry, traced: list[TracedProcessRow]
+) -> InspectedProgramRow:
     """Add a program's options to its row and, for a container, which path it takes and why."""
     engine_namespace = table.engine_namespaces.of(entry.container)
     path, reason = (None, None) if engine_namespace is None else detours.describe(engine_namespace)
@@ -99,6 +104,8 @@ def _inspected(table: Table, row: ProgramRow, entry: ProgramEntry) -> InspectedP
         **row,
         "options": _options_as_given(entry),
         "interrupted_call": entry.interrupted_call,
+        "traced": traced,
+        "tracing_paused": entry.is_tracing_paused,
         "io_uring_denied": entry.was_denied_ring,
         "path": path,
         "path_reason": reason,

@@ -4,7 +4,7 @@ A query sends a command as a list of arguments, and a user as a number. `control
 `command` and `user` of a document. Some answers also have keys that the API does not declare.
 """
 
-from typing import Any
+from typing import Any, TypedDict
 
 from appswitch.switch.api import documents
 
@@ -27,10 +27,20 @@ class ProgramRow(documents.ProgramBase):
     command: list[str]
 
 
+class TracedProcessRow(TypedDict):
+    """A process that one of the switch's tracers traces."""
+
+    pid: int
+    name: str
+    reason: str
+
+
 class InspectedProgramRow(ProgramRow):
     """A program in an inspection. `path` is the one that a container takes, and None for any other program."""
 
     interrupted_call: str | None
+    traced: list[TracedProcessRow]
+    tracing_paused: bool
     io_uring_denied: bool
     path: str | None
     path_reason: str | None

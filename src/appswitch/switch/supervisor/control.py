@@ -170,6 +170,10 @@ class ControlServer:
         self._loop.cancel(self._clients.get(client, 0))
         self._clients[client] = self._loop.call_later(CLIENT_TIMEOUT, partial(self._on_timeout, client))
 
+    def cancel_timeout(self, client: ControlClient) -> None:
+        """Keep a client for as long as it stays connected."""
+        self._loop.cancel(self._clients[client])
+
     def reply(self, client: ControlClient, reply: wire.Message) -> bool:
         """Send a reply, and return whether it fit. Replies are small, so only a client that never reads has no room."""
         return self.send(client, wire.encode(reply))

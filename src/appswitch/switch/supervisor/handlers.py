@@ -50,6 +50,7 @@ def add_core_handlers(
     dispatcher.on(requests.Launch, launches.register)
     dispatcher.on(requests.Drain, draining.handle)
     dispatcher.on(requests.ChangeTags, programs.tagging.handle)
+    dispatcher.on(requests.AdmitDebugger, programs.debugging.handle)
     dispatcher.on(requests.ChangeAllowLists, programs.allow_lists.handle)
     dispatcher.on(requests.SetOutsideAccess, programs.allow_lists.set_access)
     dispatcher.on(requests.SyncSettings, partial(_sync_settings, context, cluster))

@@ -58,7 +58,7 @@ class InspectedProcess(NamedTuple):
 
 
 def has_exempt_name(tid: int) -> bool:
-    """Return whether a thread runs a shell or nginx. This is much quicker than `read`."""
+    """Return whether a thread runs a shell or an exempt server. This is much quicker than `read`."""
     name = image.executable_of(tid).rpartition("/")[2]
     if name == signal_handlers.BUSYBOX:
         name = signal_handlers.busybox_applet(procfs.command(tid))

@@ -11,7 +11,7 @@ from typing import NamedTuple, Protocol
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.arch import NR
 from appswitch.linux.events.timers import Timer
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import procfs
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram, caller_key
 from appswitch.trap.signals import held_threads, process_handlers
@@ -66,7 +66,11 @@ class ProgramHandlers:
         self._callers: deque[int] = deque(maxlen=_MAX_CALLERS)
         #: The addresses of the commands that were seen.
         self._commands = BoundedDict[tuple[int, int], None](_MAX_CACHED)
+        #: The handlers that have SA_RESTART in every examined process, and those that lack it in one.
         self._harmless = BoundedDict[Handlers, None](_MAX_CACHED)
+        self._harmful = BoundedDict[Handlers, None](_MAX_CACHED)
+        #: The handlers that are known to have SA_RESTART only in one process, such as a fork that has added the flag.
+        self._harmless_in = BoundedDict[int, Handlers](_MAX_CACHED)
         #: The processes that the tracer was asked to examine, and those of them to which it has not attached yet.
         self._asked = BoundedDict[int, Handlers](_MAX_CACHED)
         self._unattached = BoundedDict[int, None](_MAX_CACHED)
@@ -75,6 +79,7 @@ class ProgramHandlers:
         self._passed: dict[int, _Passed] = {}
         self._timeout = Timer(worker.events, self._release_held)
         self._has_logged = False
+        self._is_paused = False
 
     # finding processes ------------------------------------------------------------------------------
 
@@ -95,7 +100,9 @@ class ProgramHandlers:
             return True
         if call.nr == NR.ptrace:  # a debugger needs its threads untraced
             return False
-        if process_handlers.has_exempt_name(call.tid):  # every bash makes a trapped call, and must start quickly
+        # A traced server may fork for each connection. Every bash makes a trapped call, and must start quickly.
+        is_traced = self._program.signal_tracer is not None and procfs.tracer_of(call.tid)
+        if is_traced or process_handlers.has_exempt_name(call.tid):
             self._search.add_caller(self._program, caller_key(call.tid, call.ip))
             return False
         try:
@@ -122,7 +129,10 @@ class ProgramHandlers:
 
     def _is_suspect(self, process: InspectedProcess) -> bool:
         """Return whether a process has handlers of which nothing is known."""
-        if not process.handlers.signals or process.handlers in self._harmless:
+        if self._harmless_in.get(process.pid) == process.handlers:
+            return False
+        self._harmless_in.pop(process.pid, None)
+        if self._is_paused or not process.handlers.signals or process.handlers in self._harmless:
             return False
         if not process.is_exempt():
             return True
@@ -134,7 +144,7 @@ class ProgramHandlers:
         """Have the tracer examine a process, unless that is unnecessary."""
         if self._asked.get(process.pid) == process.handlers or not self._is_suspect(process):
             return
-        if program_processes.status_numbers(process.pid, b"TracerPid:") == [0] and process.is_current():
+        if not procfs.tracer_of(process.pid) and process.is_current():
             self._ask(process)
 
     def _hold(self, process: InspectedProcess, call: Call) -> bool:
@@ -170,15 +180,25 @@ class ProgramHandlers:
                 self._asked.pop(pid, None)
                 self.on_attached(pid)
 
+    def set_paused(self, is_paused: bool) -> None:
+        self._is_paused = is_paused
+        if is_paused:
+            self._abandon_requests()
+        else:
+            self._search.restart(self._program.number)
+
     def on_tracer_started(self) -> None:
         for pid in list(self._unattached):
             self._send(pid)
 
-    def on_tracer_ended(self) -> None:
+    def _abandon_requests(self) -> None:
         self._asked.clear()
         self._unattached.clear()
         self._timeout.cancel()
         self._release_held()
+
+    def on_tracer_ended(self) -> None:
+        self._abandon_requests()
         while self._passed:
             tid, passed = self._passed.popitem()
             held_threads.take_back(self._worker.events, tid, passed.mask)
@@ -212,16 +232,30 @@ class ProgramHandlers:
             held_threads.release(self._worker.events, self._held.popitem()[0])
 
     def on_examined(self, pid: int, restarting: int, *, is_traced: bool) -> None:
-        if (handlers := self._asked.pop(pid, None)) is not None and not handlers.signals & ~restarting:
-            self._harmless[handlers] = None
+        if (asked := self._asked.pop(pid, None)) is not None:
+            self._record(pid, asked, restarting, is_shared=asked not in self._harmful)
+        elif (process := process_handlers.read(pid)) is not None:  # the tracer has reviewed it
+            self._record(pid, process.handlers, restarting, is_shared=False)
         if is_traced and not self._has_logged:
             self._has_logged = True
             log.info(
                 "process %d of program %d (%s) handles the signals of children or timers: its calls are restarted. "
-                "Use --restart-calls never to attach a debugger from outside",
+                "Use `appswitch debug` to attach a debugger from outside",
                 pid, self._program.number, self._program.identity.label,
             )  # fmt: skip
 
+    def _record(self, pid: int, handlers: Handlers, restarting: int, *, is_shared: bool) -> None:
+        """Remember the result of an examination. If it `is_shared`, it also stands for related processes."""
+        if handlers.signals & ~restarting:
+            self._harmful[handlers] = None
+            self._harmless.pop(handlers, None)
+        elif is_shared:
+            self._harmless[handlers] = None
+        else:
+            self._harmless_in[pid] = handlers
+
     def on_released(self, pid: int) -> None:
         self._asked.pop(pid, None)
+        if (process := process_handlers.read(pid)) is not None:
+            self._consider(process)
         self._search.restart(self._program.number)

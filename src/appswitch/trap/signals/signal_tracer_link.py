@@ -116,6 +116,9 @@ class SignalTracerLink:
                         self._worker.table_waiters.unanswered.pop((self._program.number, tid), None)  # no exit request
                 case TracerPacket(protocol.DETACH):
                     self._on_detached(packet)
+                case TracerPacket(protocol.PREPARE):
+                    self._program.interruptions.expect_more()
+                    protocol.send(self._link, packet)
                 case TracerPacket(protocol.EXAMINE, pid) if watch is not None:
                     watch.on_attached(pid)
                 case TracerPacket(protocol.TAKE_OVER, tid, call=has_succeeded) if watch is not None:

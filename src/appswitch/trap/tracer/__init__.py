@@ -5,9 +5,9 @@ reading at `process`, which has its loop. `stops` reads the threads' stops. `hel
 `injection` installs a descriptor in that thread. `restarts` hides the signals that the program ignores from the calls
 in `blocking_calls`.
 
-A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`, `debuggers`, `handler_probes`) serves
-`--restart-calls` under the other generators. It shares `stops` and `restarts`, and so the effects of ignored signals
-below.
+A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`, `debuggers`) serves `--restart-calls` under the
+other generators. `examinations` chooses its processes, with `handler_probes` and `interrupts`. It shares `stops` and
+`restarts`, and so the effects of ignored signals below.
 
 Only the supervisor starts a tracer, because a tracer tells a worker which thread's memory to write. It attaches with
 the rights of the program's user, so the kernel refuses any other user's process. It outlives upgrades. If it is slow
@@ -29,5 +29,8 @@ Beyond what docs/reference/generators.md lists, a traced program can notice thes
 - An ignored signal can make sendmmsg(), recvmmsg(), splice() and similar calls transfer less than they were asked to.
 - clone3() fails with ENOSYS, so C libraries use clone() instead.
 - An ignored signal, such as SIGCHLD, restarts the timeout of a call such as epoll_wait() once, so the call can take
-  twice as long.
+  twice as long. A signal tracer ends the epoll_wait() of a process that has a handler with EINTR instead.
 """
+
+#: A tracer's command line is this name, and the pid of its program's first process.
+PROCESS_NAME = "appswitch-trace"

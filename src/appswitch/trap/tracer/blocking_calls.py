@@ -104,7 +104,12 @@ def interruption_of(tid: int, call: Registers) -> int:
     return -ERESTARTNOINTR
 
 
-def is_timed_wait(number: int, arguments: Sequence[int]) -> bool:
+def is_timed_epoll_wait(number: int, arguments: Sequence[int]) -> bool:
+    """Return whether a call is epoll_wait() or one of its variants, with a finite timeout."""
+    return _NAMES.get(number, "").startswith("epoll_") and _is_timed_wait(number, arguments)
+
+
+def _is_timed_wait(number: int, arguments: Sequence[int]) -> bool:
     """Return whether a call waits for an event with a timeout, which would start again if the call were repeated."""
     name = _NAMES.get(number, "")
     if name not in _WAITS or (index := _WAITS[name][0]) is None:
@@ -114,17 +119,17 @@ def is_timed_wait(number: int, arguments: Sequence[int]) -> bool:
     return as_int(arguments[index]) >= 0 if name in _IN_MILLISECONDS else arguments[index] != 0
 
 
-def timeout_of(tid: int, call: Registers) -> CallTimeout | None:
+def timeout_of(tid: int, number: int, arguments: Sequence[int]) -> CallTimeout | None:
     """Return the timeout of a call as if it began now. Raises OSError.
 
     Returns None if an ignored signal cannot make the call fail with EINTR.
     """
-    name = _NAMES[call.number]
+    name = _NAMES[number]
     if name in _WAITS:
         index, result = _WAITS[name]
-        argument = 0 if index is None else call.arguments[index]
+        argument = 0 if index is None else arguments[index]
         if name == "io_uring_enter":
-            argument = _ring_timeout(tid, argument) if is_timed_wait(call.number, call.arguments) else 0
+            argument = _ring_timeout(tid, argument) if _is_timed_wait(number, arguments) else 0
         if name in _IN_MILLISECONDS:
             seconds = math.inf if as_int(argument) < 0 else as_int(argument) / 1e3
         elif argument:
@@ -135,7 +140,7 @@ def timeout_of(tid: int, call: Registers) -> CallTimeout | None:
         return CallTimeout(time.monotonic() + seconds, result)
     deadlines = []
     for index, option in _SOCKETS[name]:
-        with _copy(tid, call.arguments[index]) as fd:
+        with _copy(tid, arguments[index]) as fd:
             if stat.S_ISSOCK(os.fstat(fd).st_mode):
                 deadlines.append(deadline_of(view(fd), option))
     if name == "connect" and deadlines == [math.inf]:

@@ -9,24 +9,27 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Iterator
-from contextlib import suppress
+from typing import NamedTuple
 
 from appswitch.linux.arch import NR
-from appswitch.linux.process import procfs, procmem
+from appswitch.linux.process import procmem
 from appswitch.linux.process.program_processes import status_numbers
 from appswitch.model.serving.signal_handlers import RECURRING_SIGNALS
-from appswitch.trap.tracer import blocking_calls, injection
+from appswitch.trap.tracer import injection
 from appswitch.trap.tracer.held_call import HeldCall
-from appswitch.trap.tracer.stops import Stops
 
 #: The kernel's struct sigaction: the handler, its flags, the restorer and a mask.
 _ACTION = struct.Struct("=QQ16x")
 _MASK_SIZE = 8
 _SIG_IGN = 1
 _SA_RESTART = 0x10000000
-#: How many threads are considered for an interruption.
-_MAX_THREADS = 16
+
+
+class HandlerMasks(NamedTuple):
+    """The mask of the recurring signals that a process handles, and of those whose handlers have SA_RESTART."""
+
+    handled: int
+    restarting: int
 
 
 def can_ask(pid: int, filters: int) -> bool:
@@ -34,36 +37,22 @@ def can_ask(pid: int, filters: int) -> bool:
     return max(status_numbers(pid, b"Seccomp_filters:"), default=math.inf) <= filters
 
 
-def interruptible_thread(pid: int) -> int | None:
-    """Return a thread that would not notice an interruption, because its call has no timeout that would start again."""
-    for tid in procfs.threads(pid)[:_MAX_THREADS]:
-        blocked = procfs.blocked_syscall(tid)
-        if blocked is None or not blocking_calls.is_timed_wait(blocked.call, blocked.arguments):
-            return tid
-    return None
+def ask(call: HeldCall, filters: int) -> HandlerMasks | None:
+    """Return the handlers of a thread that has stopped at the entry of `call`, or None if it cannot be asked.
 
-
-def ask(tid: int, stops: Stops, filters: int) -> dict[int, bool] | None:
-    """Return for each handled recurring signal whether it restarts calls, or None if the thread cannot be asked.
-
-    The thread must have stopped at the entry of a system call, and is there again afterwards. Raises
-    ProcessLookupError.
+    The caller must then return the thread to that call.
     """
-    if not can_ask(tid, filters):
+    if not can_ask(call.tid, filters):
         return None
-    call = HeldCall(tid, stops, entering=True)
+    handled = restarting = 0
     try:
-        with suppress(OSError):
-            return dict(_handlers(call))
+        with injection.scratch(call) as address:
+            for number in RECURRING_SIGNALS:
+                call.execute(NR.rt_sigaction, number, 0, address, _MASK_SIZE)
+                handler, flags = _ACTION.unpack(procmem.read(call.tid, address, _ACTION.size))
+                if handler > _SIG_IGN:
+                    handled |= 1 << number - 1
+                    restarting |= bool(flags & _SA_RESTART) << number - 1
+    except OSError:
         return None
-    finally:
-        call.return_to_entry()
-
-
-def _handlers(call: HeldCall) -> Iterator[tuple[int, bool]]:
-    with injection.scratch(call) as address:
-        for number in RECURRING_SIGNALS:
-            call.execute(NR.rt_sigaction, number, 0, address, _MASK_SIZE)
-            handler, flags = _ACTION.unpack(procmem.read(call.tid, address, _ACTION.size))
-            if handler > _SIG_IGN:
-                yield number, bool(flags & _SA_RESTART)
+    return HandlerMasks(handled, restarting)

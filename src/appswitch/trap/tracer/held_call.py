@@ -13,7 +13,7 @@ from appswitch.linux.arch import NR
 from appswitch.linux.process import procfs
 from appswitch.linux.syscalls import ptrace, registers
 from appswitch.linux.syscalls.registers import Registers
-from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR
+from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR, INTERRUPTIBLE
 from appswitch.trap.tracer.stops import Stops
 
 _ALL_SIGNALS, _INT_MASK = (1 << 64) - 1, (1 << 32) - 1
@@ -117,6 +117,22 @@ class HeldCall:
             self._enter(self.registers.number, self.registers.arguments)
             self._entering = True
             self._restore()
+
+    def prepare_detach(self) -> None:
+        """Like `return_to_entry`, for a thread from which the tracer detaches next.
+
+        Detaching wakes a thread as a signal does, which would cut its call short. So the thread starts that call anew,
+        unless a real signal has come meanwhile.
+        """
+        if (
+            self._mask is not None
+            and self.registers.number in INTERRUPTIBLE
+            and not procfs.signal_masks(self.tid).blocked_pending & ~self._mask
+        ):
+            self.registers.rewind(self.registers.number, self.registers.arguments)
+            self._restore()
+        else:
+            self.return_to_entry()
 
     def _execute_nothing(self) -> None:
         """Make the thread execute a call that has no effect, and the same first argument as its own."""

@@ -3,6 +3,9 @@
 The kernel normally discards such a signal when it is sent, but wakes a traced thread so that its tracer can see it. The
 thread's call then fails with EINTR, or returns after a part of its transfer. This module makes the thread execute the
 call, or the rest of it, again, and follows it with PTRACE_SYSCALL until the call ends.
+
+That starts the call's timeout again. So a signal tracer lets an epoll_wait() with a timeout fail with EINTR instead, if
+the process has a handler and must therefore expect that. An event loop then computes how much time is left.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import math
 import signal
 import time
 from collections import deque
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,6 +26,7 @@ from appswitch.linux.syscalls import ptrace, registers
 from appswitch.linux.syscalls.registers import LeftCalls, Registers
 from appswitch.trap.tracer import blocking_calls
 from appswitch.trap.tracer.blocking_calls import CallTimeout, Transfer
+from appswitch.trap.tracer.interrupts import interrupt
 
 _NO_TIMEOUT = CallTimeout(math.inf, 0)
 
@@ -46,10 +51,18 @@ class _Restart:
 
 
 class Restarts:
-    """The restarted calls of one program. Methods raise ProcessLookupError if the thread is killed."""
+    """The restarted calls of one program. Methods raise ProcessLookupError if the thread is killed.
 
-    def __init__(self, timers: Timers) -> None:
+    `ends_epoll_waits` chooses EINTR for event loops. `try_detach` is offered each thread that is about to repeat a call
+    which need not be followed, and returns whether it has detached from it.
+    """
+
+    def __init__(
+        self, timers: Timers, *, ends_epoll_waits: bool = False, try_detach: Callable[[int], bool] = lambda tid: False
+    ) -> None:
         self._timers = timers
+        self._ends_epoll_waits = ends_epoll_waits
+        self._try_detach = try_detach
         self._by_thread: dict[int, _Restart] = {}
         self._left = LeftCalls(blocking_calls.INTERRUPTIBLE)
 
@@ -72,7 +85,7 @@ class Restarts:
             return False
         if (call := self._left.find(tid)) is None or (call.result <= 0 and call.result != -errno.EINTR):
             return False
-        if not _is_ignored(tid, number, is_event):
+        if not _is_ignored(tid, number, is_event) or (not is_event and self._may_fail(tid, call)):
             self._left.settle(tid, call, call.result)
             return False
         return self._begin(tid, _Restart(call))
@@ -95,7 +108,7 @@ class Restarts:
             return
         result = registers.result_of(tid)
         if _advance(tid, restart, result) and not restart.expired:
-            _repeat(tid, restart)
+            self._repeat(tid, restart, is_followed=restart.timeout.deadline < math.inf)
             return
         self.cancel(tid)
         if restart.done or result == -errno.EINTR:
@@ -128,17 +141,35 @@ class Restarts:
         if not _advance(tid, restart, restart.call.result):
             return False
         try:
-            timeout = blocking_calls.timeout_of(tid, restart.call)
+            timeout = blocking_calls.timeout_of(tid, restart.call.number, restart.call.arguments)
         except OSError:
             return False
         if timeout is None and not restart.done:  # some devices and file systems give EINTR for reasons of their own
             return False
         restart.timeout = timeout or _NO_TIMEOUT
         if restart.timeout.deadline < math.inf:
-            restart.timer = self._timers.call_at(restart.timeout.deadline, partial(_interrupt, tid))
+            restart.timer = self._timers.call_at(restart.timeout.deadline, partial(interrupt, tid))
         self._by_thread[tid] = restart
-        _repeat(tid, restart)
+        self._repeat(tid, restart, is_followed=False)
         return True
+
+    def _may_fail(self, tid: int, call: Registers) -> bool:
+        """Return whether an ignored signal should end this call with EINTR."""
+        if self._ends_epoll_waits and blocking_calls.is_timed_epoll_wait(call.number, call.arguments):
+            with suppress(OSError):
+                return bool(procfs.dispositions(tid).handled)
+        return False
+
+    def _repeat(self, tid: int, restart: _Restart, *, is_followed: bool) -> None:
+        """Resume the thread at its system call instruction. The signal that has stopped it, if any, is discarded.
+
+        It stays attached in a transfer, and if it `is_followed` for the sake of an earlier deadline.
+        """
+        call = restart.parts[0] if restart.done else restart.call
+        restart.call.rewind(call.number, call.arguments)
+        restart.entered = False
+        if is_followed or restart.done or not self._try_detach(tid):
+            ptrace.request(ptrace.SYSCALL, tid)
 
 
 def _is_ignored(tid: int, number: int, is_event: bool) -> bool:
@@ -163,16 +194,3 @@ def _advance(tid: int, restart: _Restart, result: int) -> bool:
         return False
     parts[0] = parts[0].after(result)
     return blocking_calls.can_continue(tid, parts[0])
-
-
-def _repeat(tid: int, restart: _Restart) -> None:
-    """Resume the thread at its system call instruction. The signal that has stopped it, if any, is discarded."""
-    call = restart.parts[0] if restart.done else restart.call
-    restart.call.rewind(call.number, call.arguments)
-    restart.entered = False
-    ptrace.request(ptrace.SYSCALL, tid)
-
-
-def _interrupt(tid: int) -> None:
-    with suppress(ProcessLookupError):
-        ptrace.request(ptrace.INTERRUPT, tid)

@@ -90,13 +90,22 @@ class Tracees:
             if len(self.threads) == count:
                 break
 
-    def on_stop(self, tid: int, event: int) -> None:
-        """Update the threads for a stop with this PTRACE_EVENT_*, or 0. Raises ProcessLookupError."""
+    def untraced_processes(self) -> list[int]:
+        """Return a live thread of each of the program's processes that this process does not trace."""
+        return [tid for tid in self._scope.processes() if tid not in self.threads]
+
+    def on_stop(self, tid: int, event: int) -> int | None:
+        """Update the threads for a stop with this PTRACE_EVENT_*, or 0. Raises ProcessLookupError.
+
+        Return the thread or process that the stopped one has just started, if any.
+        """
+        self.threads.add(tid)
         if event == ptrace.EVENT_EXEC:
-            self.threads.discard(ptrace.event_message(tid))  # the thread's id before it became the main thread
+            self.threads -= {ptrace.event_message(tid)} - {tid}  # the thread's id before it became the main thread
         elif event in ptrace.NEW_THREAD_EVENTS and ptrace.is_tracee(child := ptrace.event_message(tid)):
             self.threads.add(child)  # a debugger may ask for it before its own first stop
-        self.threads.add(tid)
+            return child
+        return None
 
     def known_as(self, number: int, viewer: int) -> set[int]:
         """Return the threads that have this id at the depth of the pid namespace of the thread `viewer`."""

@@ -21,11 +21,10 @@ from appswitch.linux.process import capabilities, own_arguments, priority
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.trap.options import KERNEL
-from appswitch.trap.tracer import process
+from appswitch.trap.tracer import PROCESS_NAME, process
 
 log = logging.getLogger("appswitch.supervisor")
 
-NAME = "appswitch-trace"
 _SEIZED = b"+"  # a tracer's report that it has attached (PTRACE_SEIZE); any other report is an error message
 _MAX_REMEMBERED = 16
 
@@ -48,7 +47,7 @@ class Tracers:
                 done = os.eventfd(0)
                 on_failure.callback(os.close, done)
                 body = partial(_trace, entry.pid, entry.identity.uid, theirs, write, done, self._log_path)
-                self._forks.spawn(NAME, body, [theirs, write, done])
+                self._forks.spawn(PROCESS_NAME, body, [theirs, write, done])
                 on_failure.pop_all()
         except OSError as error:
             raise SwitchError(start_failure(error)) from None
@@ -131,7 +130,7 @@ def tracer_process(pid: int, uid: int, log_path: str) -> Iterator[None]:
 
 
 def _prepare_process(pid: int, uid: int) -> None:
-    own_arguments.replace(f"{NAME} {pid}")
+    own_arguments.replace(f"{PROCESS_NAME} {pid}")
     os.chdir("/")
     with open(os.devnull, "r+b") as devnull:  # a reader of the output of `up --foreground` must get EOF
         for number in range(3):

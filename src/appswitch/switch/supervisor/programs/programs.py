@@ -60,6 +60,7 @@ from appswitch.switch.supervisor.programs import (
 )
 from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
 from appswitch.switch.supervisor.programs.confirmations import Confirmations
+from appswitch.switch.supervisor.programs.debugging import Debugging
 from appswitch.switch.supervisor.programs.device_closer import DeviceCloser
 from appswitch.switch.supervisor.programs.holds import Holds
 from appswitch.switch.supervisor.programs.outside_claims_log import OutsideClaimsLog
@@ -123,6 +124,7 @@ class Programs:
         self.starting = StartingPrograms(self._loop, self._relay, self._on_ready)
         self.tracers = Tracers(context, self._on_traced)
         self._signal_tracers = SignalTracers(context, self._save, self._on_traced)
+        self.debugging = Debugging(context, self._signal_tracers)
         orphanage = Orphanage(context)
         control = ProgramControl(self._save, self._remove, self._set_tags, orphanage.hooks)
         self.extensions = features.supervisor(context, control)
@@ -429,6 +431,7 @@ class Programs:
     def on_client_close(self, client: ControlClient) -> None:
         """Release the identity of a client that disconnects before it has attached a program."""
         self.confirmations.on_client_close(client)
+        self.debugging.on_client_close(client)
         if client.entry is not None:
             self.starting.forget(client.entry.number)
             if not client.entry.attached:
