@@ -92,7 +92,7 @@ class Lab:
 
     @contextmanager
     def using(self, variant: Variant) -> Iterator[None]:
-        """Give this variant's checkout and features to the switches that are created inside `with`."""
+        """Give this variant's checkout, features and options to the switches that are created inside `with`."""
         self._variant = variant
         try:
             yield
@@ -117,7 +117,7 @@ class Lab:
             run_dir /= "run"
         variant = self._variant or Variant(self.APPSWITCH)
         without = ",".join(filter(None, (without, variant.without)))
-        return Switch(run_dir, cpu, without, options, enter, user, variant.executable)
+        return Switch(run_dir, cpu, without, options, enter, user, variant.executable, variant.run_options)
 
     @cached_property
     def compiler(self) -> str | None:

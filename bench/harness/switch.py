@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import support.switch
+from appswitch.linux.process import procfs
+from appswitch.trap.tracer import PROCESS_NAME
 from support.command import installed_command
 from support.modes import MYSELF, Mode
 from support.program import Program
@@ -31,7 +33,7 @@ class Switch:
 
     `without` names the features to disable (APPSWITCH_WITHOUT), and `options` are those of `up`. `enter` is the
     command prefix that leads into the switch's namespaces. `user` owns the switch and its programs, if that is given.
-    Its methods raise Unavailable if the switch does not answer.
+    Each program gets the `run_options`. Its methods raise Unavailable if the switch does not answer.
     """
 
     run_dir: Path
@@ -41,6 +43,7 @@ class Switch:
     enter: Sequence[str] = ()
     user: int | None = None
     executable: str = field(default_factory=command)
+    run_options: Sequence[str] = ()
 
     @property
     def env(self) -> Mapping[str, str]:
@@ -83,11 +86,17 @@ class Switch:
         """Return the role of each of the switch's processes, by pid."""
         return {row["pid"]: row["role"] for row in self.status()["processes"]}
 
+    def tracers(self) -> list[int]:
+        """Return the pids of its programs' tracers, which `status` does not list."""
+        with _or_unavailable("`appswitch ps` failed"):
+            commands = [[f"{PROCESS_NAME} {row['pid']}"] for row in self._fixture.ask("ps")]
+        return [pid for pid in procfs.processes() if procfs.command(pid)[:1] in commands]
+
     def run(
         self, *argv: str, name: str | None = None, transport: str = "auto", options: Sequence[str] = ()
     ) -> list[str]:
         """Return the command line that runs a program under this switch. A server needs a `name` to be found."""
-        options = ["--transport", transport, *options]
+        options = ["--transport", transport, *self.run_options, *options]
         return [*self.prefix, *self._fixture.command_line(argv, name=name, tags=[TAG], options=options)]
 
     def wait_service(self, name: str, server: subprocess.Popen[bytes]) -> None:

@@ -1,4 +1,4 @@
-"""The variants of `--compare`: a network whose switch comes from another checkout, or lacks some features."""
+"""The variants of `--compare`: a network whose switch comes from another checkout, or is set up differently."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from pathlib import Path
 from .stats import Results
 from .switch import command
 
-SYNTAX = "'NETWORK [checkout=DIR] [without=FEATURE,…] [only=CASE,…]'"
+SYNTAX = "'NETWORK [checkout=DIR] [without=FEATURE,…] [restart-calls=WHEN] [only=CASE,…]'"
 _SEPARATOR = "; "
 
 
 @dataclass(frozen=True)
 class Variant:
-    """A network. It is a *comparison*, whose figures are never published, if it has `checkout` or `without`."""
+    """A network. It is a *comparison*, whose figures are never published, if it has any further setting."""
 
     network: str
     checkout: str = ""
@@ -26,12 +26,19 @@ class Variant:
     """The value of APPSWITCH_WITHOUT."""
     cases: tuple[str, ...] = ()
     """The cases in which it takes part. Empty means all."""
+    restart_calls: str = ""
+    """The value of `run --restart-calls` for its programs."""
 
     @property
     def name(self) -> str:
         """The name under which its figures are recorded."""
         without = f"without {self.without}" if self.without else ""
-        return _SEPARATOR.join(filter(None, (self.network, self.checkout, without)))
+        return _SEPARATOR.join(filter(None, (self.network, self.checkout, without, " ".join(self.run_options))))
+
+    @property
+    def run_options(self) -> list[str]:
+        """The options that it adds to each `appswitch run`."""
+        return ["--restart-calls", self.restart_calls] if self.restart_calls else []
 
     @property
     def executable(self) -> str:
@@ -59,7 +66,7 @@ def parse(networks: Sequence[str], cases: Sequence[str], text: str) -> Variant:
     network = next((name for name in networks if name.lower() == first.lower()), None)
     if network is None:
         raise ArgumentTypeError(f"{first!r} is no network with a switch: choose from {', '.join(networks)}")
-    values = {"checkout": "", "without": "", "only": ""}
+    values = {"checkout": "", "without": "", "restart-calls": "", "only": ""}
     for word in words:
         key, _, value = word.partition("=")
         if key not in values or not value:
@@ -68,9 +75,9 @@ def parse(networks: Sequence[str], cases: Sequence[str], text: str) -> Variant:
     chosen = tuple(filter(None, values["only"].split(",")))
     if unknown := [case for case in chosen if case not in cases]:
         raise ArgumentTypeError(f"{unknown[0]!r} is unknown: choose from {', '.join(cases)}")
-    variant = Variant(network, values["checkout"], values["without"], chosen)
+    variant = Variant(network, values["checkout"], values["without"], chosen, values["restart-calls"])
     if variant.name == network:
-        raise ArgumentTypeError(f"{text!r} changes nothing: add checkout=DIR or without=FEATURE")
+        raise ArgumentTypeError(f"{text!r} changes nothing: add checkout=DIR, without=FEATURE or restart-calls=WHEN")
     if not os.access(variant.executable, os.X_OK):
         raise ArgumentTypeError(f"there is no {variant.executable}: run `make bpf` in that checkout")
     return variant

@@ -132,8 +132,9 @@ These clients look up a name for each request. The option
 def costs(run: Run) -> str:
     """Return the table of the switch's work for each request, or "" if the run lacks root's switch.
 
-    *Switch* is the processor time of all its processes. A faster language could shorten only the part outside the
-    kernel. The last two columns have that time for the other two switches. harness/traps.py explains the counts.
+    *Switch* is the processor time of all its processes, including the tracers that still run at the end. A faster
+    language could shorten only the part outside the kernel. The last two columns have that time for the other two
+    switches. harness/traps.py explains the counts.
     """
     results = run.results
     if APPSWITCH not in results.variants(CASE):

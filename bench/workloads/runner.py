@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from operator import sub
 
@@ -92,7 +92,15 @@ def _compare(lab: Lab, workload: str, starter: Starter, networks: Mapping[str, N
 
 
 def _work(switch: Switch) -> tuple[traps.Counters, dict[int, tuple[float, ...]]]:
-    """Return the switch's counters, and for each process its seconds of running, and its user and system ticks."""
+    """Return the switch's counters, and the `_times` of each of its processes, including its programs' tracers."""
     status = switch.status()
-    pids = [row["pid"] for row in status["processes"]]
-    return status["counters"], {pid: (process_times(pid).running, *procfs.stat_numbers(pid, 14, 15)) for pid in pids}
+    times = {row["pid"]: _times(row["pid"]) for row in status["processes"]}
+    for pid in switch.tracers():
+        with suppress(Unavailable, OSError):  # a tracer exits when no process needs it
+            times[pid] = _times(pid)
+    return status["counters"], times
+
+
+def _times(pid: int) -> tuple[float, ...]:
+    """Return a process's seconds of running, and its user and system ticks."""
+    return process_times(pid).running, *procfs.stat_numbers(pid, 14, 15)

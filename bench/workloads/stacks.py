@@ -102,7 +102,8 @@ class Stack:
 
     def wait_for_port(self, program: str, port: int) -> None:
         """Connect to a TCP port until that succeeds."""
-        self.wait("bash", "-c", f": </dev/tcp/{self.network.address(program)}/{port}")
+        # A connect that starts before the server has its address would hang until the client's timeout.
+        self.wait("timeout", "2", "bash", "-c", f": </dev/tcp/{self.network.address(program)}/{port}")
 
     def wait_for_page(self, url: str) -> None:
         """Request a page until it is served."""

@@ -16,6 +16,7 @@ from bench.features import kubernetes
 from bench.harness import machine, page, traps
 from bench.harness.lab import FULL, Lab
 from bench.harness.record import Run
+from bench.harness.stats import Load
 from bench.report import workloads as report
 from bench.workloads import stacks
 from bench.workloads.__main__ import PAGE, WORKLOADS
@@ -60,6 +61,47 @@ def test_real_workloads_are_counted_and_failed_requests_fail_the_run(results_dir
     assert all(results.median(report.CASE, "outside-allowed", network) for network in networks)
     assert results.median(traps.traps_case(report.CASE), "outside-allowed", traps.TRAPS) >= 1
     assert not page.ROOT.exists(), "a partial run writes no page"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_the_switchs_time_includes_the_tracers(results_dir, monkeypatch, capsys):
+    for program in ("dnsmasq", "ip", "nft"):
+        need(program)
+
+    def signalled(stack):
+        """Return a client that gives only a tracer work."""
+        script = stack.file("signalled.py")
+        script.write_text((Path(__file__).parent / "src/signalled.py").read_text())
+        os.mkfifo(requests := stack.file("requests"))
+        stack.serve(stacks.WEB, [sys.executable, str(script), str(requests)])
+
+        def client():
+            requests.write_text("")
+            return Load(int(requests.read_text()), 1.0)
+
+        return client
+
+    monkeypatch.setitem(WORKLOADS, "nginx-kept", signalled)
+    options = ["--only", "nginx-kept", "--networks", report.APPSWITCH, "--rounds", "1"]
+    assert (
+        page.main(
+            PAGE,
+            [
+                *options,
+                "--compare",
+                f"{report.APPSWITCH} restart-calls=always",
+                "--compare",
+                f"{report.APPSWITCH} restart-calls=never",
+            ],
+        )
+        == 0
+    )
+    times = {
+        row[0].split()[-1]: float(row[2].replace(",", ""))
+        for row in rows(capsys.readouterr().out, "nginx-kept")
+        if len(row) == 4
+    }
+    assert times["always"] > 3 * times["never"] + 5, times
 
 
 def test_the_page_divides_within_rounds_and_the_counts_are_printed():
