@@ -59,7 +59,11 @@ def test_the_socket_refuses_other_requests_and_limits_its_clients(internet, sand
     agent(SOCKET)
     other(SOCKET)
     assert {op for op in validation.TYPES if agent(f"request(op={op!r})")["ok"]} <= ANSWERED
-    for fields in ("op='down', force=True, on_behalf_of=0", "op='allow', target='1', entries=['evil.test']"):
+    for fields in (
+        "op='down', force=True, on_behalf_of=0",
+        "op='allow', target='1', entries=['evil.test']",
+        "op='debug', target='1'",
+    ):
         assert "cannot ask the switch for this" in agent(f"request({fields})")["error"]
 
     # The control socket knows a sandbox by its network namespace, even if it has no list.

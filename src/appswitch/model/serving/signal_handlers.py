@@ -61,9 +61,10 @@ def reason_for_tracing(signals: int, *, has_own_filter: bool) -> str:
     names = [each.name for each in RECURRING_SIGNALS if signals >> each - 1 & 1]
     if not names:
         return "it had a handler, or inherited one, and has not been released yet"
+    listed = f"{', '.join(names[:-1])} and {names[-1]}" if len(names) > 1 else names[0]
     if has_own_filter:
-        return f"it handles {' and '.join(names)}, and its own seccomp filter prevents a check for SA_RESTART"
-    return f"it handles {' and '.join(names)}, and is not known to use SA_RESTART"
+        return f"it handles {listed}, and its own seccomp filter prevents a check for SA_RESTART"
+    return f"it handles {listed}, and is not known to use SA_RESTART"
 
 
 def busybox_applet(arguments: Sequence[str]) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -28,6 +29,9 @@ _MAX_CALLERS = 4
 _MAX_CACHED = 256
 #: Seconds after which the held threads continue if the tracer does not answer. None is held again until it does.
 _HOLD_TIMEOUT = 2.0
+#: Seconds after which a fork that was released for its SA_RESTART is examined again at a call, because it may have
+#: restored the handler that it had inherited. The period doubles up to the maximum.
+_FIRST_VALIDITY, _MAX_VALIDITY = 2.0, 64.0
 
 
 class Search(Protocol):
@@ -47,6 +51,14 @@ class _Passed(NamedTuple):
 
     mask: int
     handlers: Handlers
+
+
+class _OwnVerdict(NamedTuple):
+    """The handlers that had SA_RESTART in one process at a monotonic time, and for how many seconds that is trusted."""
+
+    handlers: Handlers
+    time: float
+    validity: float
 
 
 class ProgramHandlers:
@@ -70,7 +82,7 @@ class ProgramHandlers:
         self._harmless = BoundedDict[Handlers, None](_MAX_CACHED)
         self._harmful = BoundedDict[Handlers, None](_MAX_CACHED)
         #: The handlers that are known to have SA_RESTART only in one process, such as a fork that has added the flag.
-        self._harmless_in = BoundedDict[int, Handlers](_MAX_CACHED)
+        self._harmless_in = BoundedDict[int, _OwnVerdict](_MAX_CACHED)
         #: The processes that the tracer was asked to examine, and those of them to which it has not attached yet.
         self._asked = BoundedDict[int, Handlers](_MAX_CACHED)
         self._unattached = BoundedDict[int, None](_MAX_CACHED)
@@ -127,12 +139,14 @@ class ProgramHandlers:
         self._search.restart(self._program.number)
         return True
 
-    def _is_suspect(self, process: InspectedProcess) -> bool:
-        """Return whether a process has handlers of which nothing is known."""
-        if self._harmless_in.get(process.pid) == process.handlers:
+    def _is_suspect(self, process: InspectedProcess, *, is_calling: bool = False) -> bool:
+        """Return whether a process has handlers of which nothing is known, or nothing recent if it `is_calling`."""
+        if self._is_paused:
             return False
+        if (own := self._harmless_in.get(process.pid)) is not None and own.handlers == process.handlers:
+            return is_calling and time.monotonic() > own.time + own.validity
         self._harmless_in.pop(process.pid, None)
-        if self._is_paused or not process.handlers.signals or process.handlers in self._harmless:
+        if not process.handlers.signals or process.handlers in self._harmless:
             return False
         if not process.is_exempt():
             return True
@@ -151,7 +165,7 @@ class ProgramHandlers:
         """Stop a caller that the tracer should examine, and return whether it was stopped."""
         is_overdue = bool(self._unattached) and not self._timeout.pending
         is_settled = self._asked.get(process.pid) == process.handlers and process.pid not in self._unattached
-        if is_overdue or is_settled or not self._is_suspect(process):
+        if is_overdue or is_settled or not self._is_suspect(process, is_calling=True):
             return False
         if not held_threads.hold(self._worker.events, call.tid, partial(self._program.generator.valid, call)):
             self._consider(process)
@@ -223,6 +237,7 @@ class ProgramHandlers:
             return
         if not has_succeeded:
             self._harmless[passed.handlers] = None  # the tracer may not attach to it
+            self._harmless_in.pop(tid, None)
             held_threads.take_back(self._worker.events, tid, passed.mask)
         elif (waiting := self._worker.pending.by_thread.get(tid)) is not None:  # its next call may have come first
             waiting.resume(partial(self._answer, waiting.call))
@@ -246,13 +261,15 @@ class ProgramHandlers:
 
     def _record(self, pid: int, handlers: Handlers, restarting: int, *, is_shared: bool) -> None:
         """Remember the result of an examination. If it `is_shared`, it also stands for related processes."""
+        earlier = self._harmless_in.pop(pid, None)
         if handlers.signals & ~restarting:
             self._harmful[handlers] = None
             self._harmless.pop(handlers, None)
-        elif is_shared:
+        elif is_shared and earlier is None:
             self._harmless[handlers] = None
         else:
-            self._harmless_in[pid] = handlers
+            validity = _FIRST_VALIDITY if earlier is None else min(2 * earlier.validity, _MAX_VALIDITY)
+            self._harmless_in[pid] = _OwnVerdict(handlers, time.monotonic(), validity)
 
     def on_released(self, pid: int) -> None:
         self._asked.pop(pid, None)

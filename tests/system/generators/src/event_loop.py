@@ -1,0 +1,13 @@
+"""Handles SIGCHLD with SA_RESTART once its event loop runs, and then only ever waits with a timeout."""
+
+import asyncio
+import signal
+
+
+async def main():
+    asyncio.get_running_loop().add_signal_handler(signal.SIGCHLD, lambda: None)
+    while True:
+        await asyncio.sleep(1)
+
+
+asyncio.run(main())
