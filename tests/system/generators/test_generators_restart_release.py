@@ -132,6 +132,16 @@ def test_the_release_waits_for_a_write(shared: GeneratorSwitch, changing: Path, 
     fork.await_release()
 
 
+def test_a_stopped_fork_is_released_and_stays_stopped(shared: GeneratorSwitch, changing: Path) -> None:
+    fork = TracedFork(shared, changing, "drop")
+    fork.answer()
+    os.kill(fork.pid, signal.SIGSTOP)
+    fork.await_release()
+    wait_until(lambda: procfs.status(fork.pid)["State"].startswith("T"), lambda: "it does not stay stopped")
+    os.kill(fork.pid, signal.SIGCONT)
+    assert fork.do("call") == "0"
+
+
 def test_an_event_loop_with_sa_restart_is_released(shared: GeneratorSwitch, python: str) -> None:
     program = shared.run([python, "-IS", shutil.copy(SOURCES / "event_loop.py", shared.work)])
     wait_until(lambda: tracers_for(program.pid), lambda: "a tracer")

@@ -148,6 +148,14 @@ def timeout_of(tid: int, number: int, arguments: Sequence[int]) -> CallTimeout |
     return CallTimeout(min(deadlines), -errno.EAGAIN) if deadlines else None
 
 
+def may_have_timeout(tid: int, number: int, arguments: Sequence[int]) -> bool:
+    """Return whether `timeout_of` applies to a call and borrows no file, whose close() can block. Raises OSError."""
+    if number not in INTERRUPTIBLE:
+        return False
+    links = (f"/proc/{tid}/fd/{as_int(arguments[index])}" for index, _ in _SOCKETS.get(_NAMES[number], ()))
+    return all(os.readlink(link).startswith(("socket:", "pipe:")) for link in links)
+
+
 def _ring_timeout(tid: int, address: int) -> int:
     """Return the address of the timeout in a struct io_uring_getevents_arg, which is 0 if it has none."""
     return int.from_bytes(procmem.read(tid, address + _RING_TIMEOUT_OFFSET, 8), "little")

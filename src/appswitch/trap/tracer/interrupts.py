@@ -96,7 +96,7 @@ def quickest_thread(pid: int) -> int:
 def _timeout_of(tid: int, call: BlockedSyscall) -> float:
     """Return the seconds of the timeout that a stop would start again, or infinity if there is none."""
     with suppress(OSError):
-        if call.call in blocking_calls.INTERRUPTIBLE:
+        if blocking_calls.may_have_timeout(tid, call.call, call.arguments):
             timeout = blocking_calls.timeout_of(tid, call.call, call.arguments)
             return math.inf if timeout is None else timeout.deadline - time.monotonic()
     return math.inf
