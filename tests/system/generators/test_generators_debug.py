@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.linux.arch import NR
+from appswitch.linux.process import procfs
 from support import released
 from support.constants import environment_with
 from support.modes import MODES, MYSELF, ORDINARY, Person
@@ -73,12 +74,21 @@ def test_the_pause_lasts_until_the_last_command_has_ended(shared: GeneratorSwitc
     fork = TracedFork(shared, changing, name="paused")
     debug = pause(shared, "paused")
     assert start_debug(shared, "paused", "--", "sh", "-c", "exit 7").wait() == 7
-    assert fork.do("call") == "0"  # otherwise this would attract a tracer
+    fork.send("call")
+    assert fork.answer().milliseconds < 1500  # otherwise the worker would hold it for a tracer, for two seconds
     TracedFork(shared, changing)  # that tracer would have come first
     assert (tracer_of(fork.parent), fork.tracers(), tracers_for(fork.parent)) == (0, {0}, [])
     assert "while `appswitch debug` runs" in shared.cli("inspect", "paused")
     debug.kill()
     await_tracing(shared, fork)
+
+
+def test_tracing_resumes_for_an_idle_daemon(shared: GeneratorSwitch, changing: Path) -> None:
+    fork = TracedFork(shared, changing, name="daemon")
+    os.kill(fork.parent, signal.SIGKILL)
+    wait_until(lambda: procfs.parent(fork.pid) != fork.parent, lambda: "the parent's exit")
+    shared.control("debug", "daemon", "--", "true", status=0)
+    wait_until(lambda: list(traced_in(shared, "daemon")) == [fork.pid], shared.describe)
 
 
 def test_ctrl_c_belongs_to_the_debugger(shared: GeneratorSwitch, changing: Path) -> None:

@@ -104,10 +104,13 @@ def test_a_late_sa_restart_is_found_at_a_signal(shared: GeneratorSwitch, changin
     assert [fork.answer().result, fork.answer().result] == ["0", "0"]
     await_reviews(shared, changing)
     assert fork.tracers() != {0}
-    for each in (resetting, fork):
-        os.kill(each.pid, signal.SIGCHLD)
-    fork.await_release()
-    assert resetting.tracers() != {0}
+    resetting.answer()
+    with stopped(*workers_of(shared)):  # or the worker would soon make up for a wrong release
+        for each in (resetting, fork):
+            os.kill(each.pid, signal.SIGCHLD)
+        fork.await_release()
+        resetting.do("sleep 0")
+        assert resetting.tracers() != {0}
 
 
 @pytest.mark.parametrize(("change", "call", "result"), [("drop", "recv", "EAGAIN"), ("restart", "epoll", "0")])
