@@ -117,12 +117,12 @@ def test_a_late_sa_restart_is_found_at_a_signal(shared: GeneratorSwitch, changin
 def test_the_release_prolongs_no_timeout(
     shared: GeneratorSwitch, changing: Path, change: str, call: str, result: str
 ) -> None:
-    """The first review comes after 250 ms, in the middle of the first wait."""
-    fork = TracedFork(shared, changing, change, *[f"{call} 400"] * 30)
+    """The review that finds the change comes after 3.75 s, near the end of the first wait."""
+    fork = TracedFork(shared, changing, "sleep 2800", change, *[f"{call} 1200"] * 60)
     fork.await_release()
-    _, *answers = [fork.answer() for _ in range(len(fork.unread()) + 1)]
+    _, _, *answers = [fork.answer() for _ in range(len(fork.unread()) + 1)]
     assert {answer.result for answer in answers} == {result}
-    assert all(400 <= answer.milliseconds < 620 for answer in answers), answers
+    assert all(1200 <= answer.milliseconds < 1900 for answer in answers), answers
 
 
 @pytest.mark.parametrize("change", ["drop", "restart"])
