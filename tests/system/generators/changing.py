@@ -1,4 +1,4 @@
-"""Drives tests/external/programs/src/changing.c: the fork of a traced process, which changes its handlers on request."""
+"""Drives tests/external/programs/src/changing.c: a traced process's fork, which changes its handlers on request."""
 
 import subprocess
 from pathlib import Path

@@ -193,6 +193,7 @@ def test_the_examination_disturbs_no_call(shared: GeneratorSwitch, handling: Pat
 def test_a_process_with_its_own_filter_is_not_made_to_call_sigaction(shared: GeneratorSwitch, handling: Path) -> None:
     program = start(shared, handling, "restart", "filter")
     await_verdict(shared, program.pid)
+    assert "its own seccomp filter prevents" in shared.cli("inspect", str(program.pid))
     send_line(program)
     assert program.wait() == 0
 

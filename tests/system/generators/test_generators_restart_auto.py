@@ -61,6 +61,7 @@ def test_a_program_is_traced_once_its_calls_have_failed(shared: GeneratorSwitch,
     assert tracer_of(program.pid) == 0
     wait_until(fail_a_call, shared.describe)
     assert "since a signal interrupted a call" in shared.cli("inspect", str(program.pid))
+    assert "a signal interrupted a call in the program" in shared.cli("inspect", str(program.pid))
     assert "its calls are restarted from now on" in shared.cli("logs")
 
 
