@@ -23,9 +23,9 @@ A program can still notice these differences:
 - Unless calls are restarted, the first `send()` after an interrupted `connect()` can give `EPIPE`.
 - While calls are restarted, a TCP `connect()` with `SO_SNDTIMEO` that waits at a full queue can miss its `EINTR`, if an
   ignored signal follows the handled one at once.
-- A process that handles the signals of children or timers is stopped once, even if it has SA_RESTART. If the tracer or
-  the worker is killed in that fraction of a millisecond, one of its threads can be left with blocked signals, or with a
-  wrong result of a call.
+- A process that handles the signals of children or timers is stopped once, even if it has SA_RESTART, and a fork a few
+  times. If the tracer or the worker is killed in that fraction of a millisecond, one of its threads can be left with
+  blocked signals, or with a wrong result of a call.
 - While a program has a tracer, the signals that it ignores can prolong timeouts and shorten transfers.
   `trap/tracer/__init__.py` lists those cases.
 """
