@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import time
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -11,7 +12,7 @@ from typing import NamedTuple, Protocol
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.arch import NR
 from appswitch.linux.events.timers import Timer
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import procfs
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram, caller_key
 from appswitch.trap.signals import held_threads, process_handlers
@@ -28,6 +29,9 @@ _MAX_CALLERS = 4
 _MAX_CACHED = 256
 #: Seconds after which the held threads continue if the tracer does not answer. None is held again until it does.
 _HOLD_TIMEOUT = 2.0
+#: Seconds after which a fork that was released for its SA_RESTART is examined again at a call, because it may have
+#: restored the handler that it had inherited. The period doubles up to the maximum.
+_FIRST_VALIDITY, _MAX_VALIDITY = 2.0, 64.0
 
 
 class Search(Protocol):
@@ -49,6 +53,14 @@ class _Passed(NamedTuple):
     handlers: Handlers
 
 
+class _OwnVerdict(NamedTuple):
+    """The handlers that had SA_RESTART in one process at a monotonic time, and for how many seconds that is trusted."""
+
+    handlers: Handlers
+    time: float
+    validity: float
+
+
 class ProgramHandlers:
     """Implements `program.HandlerWatch` for a program whose first process is `pid`.
 
@@ -66,7 +78,11 @@ class ProgramHandlers:
         self._callers: deque[int] = deque(maxlen=_MAX_CALLERS)
         #: The addresses of the commands that were seen.
         self._commands = BoundedDict[tuple[int, int], None](_MAX_CACHED)
+        #: The handlers that have SA_RESTART in every examined process, and those that lack it in one.
         self._harmless = BoundedDict[Handlers, None](_MAX_CACHED)
+        self._harmful = BoundedDict[Handlers, None](_MAX_CACHED)
+        #: The handlers that are known to have SA_RESTART only in one process, such as a fork that has added the flag.
+        self._harmless_in = BoundedDict[int, _OwnVerdict](_MAX_CACHED)
         #: The processes that the tracer was asked to examine, and those of them to which it has not attached yet.
         self._asked = BoundedDict[int, Handlers](_MAX_CACHED)
         self._unattached = BoundedDict[int, None](_MAX_CACHED)
@@ -75,6 +91,7 @@ class ProgramHandlers:
         self._passed: dict[int, _Passed] = {}
         self._timeout = Timer(worker.events, self._release_held)
         self._has_logged = False
+        self._is_paused = False
 
     # finding processes ------------------------------------------------------------------------------
 
@@ -95,7 +112,9 @@ class ProgramHandlers:
             return True
         if call.nr == NR.ptrace:  # a debugger needs its threads untraced
             return False
-        if process_handlers.has_exempt_name(call.tid):  # every bash makes a trapped call, and must start quickly
+        # A traced server may fork for each connection. Every bash makes a trapped call, and must start quickly.
+        is_traced = self._program.signal_tracer is not None and procfs.tracer_of(call.tid)
+        if is_traced or process_handlers.has_exempt_name(call.tid):
             self._search.add_caller(self._program, caller_key(call.tid, call.ip))
             return False
         try:
@@ -120,8 +139,13 @@ class ProgramHandlers:
         self._search.restart(self._program.number)
         return True
 
-    def _is_suspect(self, process: InspectedProcess) -> bool:
-        """Return whether a process has handlers of which nothing is known."""
+    def _is_suspect(self, process: InspectedProcess, *, is_calling: bool = False) -> bool:
+        """Return whether a process has handlers of which nothing is known, or nothing recent if it `is_calling`."""
+        if self._is_paused:
+            return False
+        if (own := self._harmless_in.get(process.pid)) is not None and own.handlers == process.handlers:
+            return is_calling and time.monotonic() > own.time + own.validity
+        self._harmless_in.pop(process.pid, None)
         if not process.handlers.signals or process.handlers in self._harmless:
             return False
         if not process.is_exempt():
@@ -134,14 +158,14 @@ class ProgramHandlers:
         """Have the tracer examine a process, unless that is unnecessary."""
         if self._asked.get(process.pid) == process.handlers or not self._is_suspect(process):
             return
-        if program_processes.status_numbers(process.pid, b"TracerPid:") == [0] and process.is_current():
+        if not procfs.tracer_of(process.pid) and process.is_current():
             self._ask(process)
 
     def _hold(self, process: InspectedProcess, call: Call) -> bool:
         """Stop a caller that the tracer should examine, and return whether it was stopped."""
         is_overdue = bool(self._unattached) and not self._timeout.pending
         is_settled = self._asked.get(process.pid) == process.handlers and process.pid not in self._unattached
-        if is_overdue or is_settled or not self._is_suspect(process):
+        if is_overdue or is_settled or not self._is_suspect(process, is_calling=True):
             return False
         if not held_threads.hold(self._worker.events, call.tid, partial(self._program.generator.valid, call)):
             self._consider(process)
@@ -170,15 +194,25 @@ class ProgramHandlers:
                 self._asked.pop(pid, None)
                 self.on_attached(pid)
 
+    def set_paused(self, is_paused: bool) -> None:
+        self._is_paused = is_paused
+        if is_paused:
+            self._abandon_requests()
+        else:
+            self._search.restart(self._program.number)
+
     def on_tracer_started(self) -> None:
         for pid in list(self._unattached):
             self._send(pid)
 
-    def on_tracer_ended(self) -> None:
+    def _abandon_requests(self) -> None:
         self._asked.clear()
         self._unattached.clear()
         self._timeout.cancel()
         self._release_held()
+
+    def on_tracer_ended(self) -> None:
+        self._abandon_requests()
         while self._passed:
             tid, passed = self._passed.popitem()
             held_threads.take_back(self._worker.events, tid, passed.mask)
@@ -203,6 +237,7 @@ class ProgramHandlers:
             return
         if not has_succeeded:
             self._harmless[passed.handlers] = None  # the tracer may not attach to it
+            self._harmless_in.pop(tid, None)
             held_threads.take_back(self._worker.events, tid, passed.mask)
         elif (waiting := self._worker.pending.by_thread.get(tid)) is not None:  # its next call may have come first
             waiting.resume(partial(self._answer, waiting.call))
@@ -212,16 +247,32 @@ class ProgramHandlers:
             held_threads.release(self._worker.events, self._held.popitem()[0])
 
     def on_examined(self, pid: int, restarting: int, *, is_traced: bool) -> None:
-        if (handlers := self._asked.pop(pid, None)) is not None and not handlers.signals & ~restarting:
-            self._harmless[handlers] = None
+        if (asked := self._asked.pop(pid, None)) is not None:
+            self._record(pid, asked, restarting, is_shared=asked not in self._harmful)
+        elif (process := process_handlers.read(pid)) is not None:  # the tracer has reviewed it
+            self._record(pid, process.handlers, restarting, is_shared=False)
         if is_traced and not self._has_logged:
             self._has_logged = True
             log.info(
                 "process %d of program %d (%s) handles the signals of children or timers: its calls are restarted. "
-                "Use --restart-calls never to attach a debugger from outside",
+                "Use `appswitch debug` to attach a debugger from outside",
                 pid, self._program.number, self._program.identity.label,
             )  # fmt: skip
 
+    def _record(self, pid: int, handlers: Handlers, restarting: int, *, is_shared: bool) -> None:
+        """Remember the result of an examination. If it `is_shared`, it also stands for related processes."""
+        earlier = self._harmless_in.pop(pid, None)
+        if handlers.signals & ~restarting:
+            self._harmful[handlers] = None
+            self._harmless.pop(handlers, None)
+        elif is_shared and earlier is None:
+            self._harmless[handlers] = None
+        else:
+            validity = _FIRST_VALIDITY if earlier is None else min(2 * earlier.validity, _MAX_VALIDITY)
+            self._harmless_in[pid] = _OwnVerdict(handlers, time.monotonic(), validity)
+
     def on_released(self, pid: int) -> None:
         self._asked.pop(pid, None)
+        if (process := process_handlers.read(pid)) is not None:
+            self._consider(process)
         self._search.restart(self._program.number)
