@@ -18,10 +18,14 @@ T = TypeVar("T")
 _MAX_ATTEMPTS = 3
 #: Seconds after which `check_answering` gives up on a supervisor.
 _SILENCE_TIMEOUT = 8.0
+_START_ADVICE = "start one with `appswitch up`, or a program with `appswitch run`"
 
 
-def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnection:
-    """Connect to the selected switch. Raises SwitchError if none is up. With `own`, never fall back to root's."""
+def connect_switch(values: Values, *, own: bool = False, advice: str = _START_ADVICE) -> client.ControlConnection:
+    """Connect to the selected switch. With `own`, never fall back to root's.
+
+    Raises SwitchError, with this advice, if none is up.
+    """
     if sandbox_socket.is_inside(os.environ):
         return client.connect_restricted()
     uid, option = os.geteuid(), values.one("--run-dir")
@@ -33,9 +37,7 @@ def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnec
             hint = f"; the previous switch stopped because {reason}{hint}"
         if run_dir == paths.user_run_dir(os.environ, uid) and (denial := which_switch.access_denial(uid)):
             hint += f"; {denial}"
-        raise SwitchError(
-            f"no switch is up in {run_dir}: start one with `appswitch up`, or a program with `appswitch run`{hint}"
-        )
+        raise SwitchError(f"no switch is up in {run_dir}: {advice}{hint}")
     return connection
 
 

@@ -12,7 +12,7 @@ from appswitch import assembly
 from appswitch.cli import readiness, which_switch
 from appswitch.cli.commands.join import warn_if_unreachable
 from appswitch.cli.logout import logout_warning
-from appswitch.cli.main import print_status
+from appswitch.cli.main import print_status, warn
 from appswitch.cli.parsing.options import Values
 from appswitch.cli.settings import already_up, saved, startup
 from appswitch.cli.settings.sources import Config
@@ -28,6 +28,7 @@ from appswitch.switch import startup as daemon
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.settings.spec import SwitchSpec
+from appswitch.trap import core
 
 #: Seconds to wait for another switch that is starting or stopping.
 _LOCK_TIMEOUT = 15.0
@@ -75,6 +76,8 @@ def start(values: Values, run_dir: RunDir, config: Config, uid: int, probed: Map
         message += f" {warning}."
     if run_dir == paths.user_run_dir(os.environ, uid) and (denial := which_switch.access_denial(uid)):
         message += f" Note that {denial}."
+    if core.load() == core.NOT_BUILT:  # pip, pipx and uv hide the messages of a build that succeeds
+        warn(f"connecting is slower without the compiled core; {core.NOT_BUILT}")
     try:
         return _serve(settings, lock, merged.config, values.flag("--foreground"), message, unserved_count)
     except SwitchError:

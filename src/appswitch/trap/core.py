@@ -16,6 +16,7 @@ MODULE = "appswitch.trap._core"
 SOURCES = Path(__file__).parents[3] / "native/core"
 #: Such a Python lacks the stable ABI that the core is written for.
 IS_FREE_THREADED = "t" in sys.abiflags
+NOT_BUILT = "it was not built: install a C compiler and Python's headers (gcc, python3-dev), then reinstall AppSwitch"
 _CANNOT_LOAD = "it cannot be loaded ({}): reinstall AppSwitch"
 
 
@@ -47,9 +48,7 @@ def load() -> str | None:
         if (SOURCES / "names.h").exists() and built_from != checksum():
             return "its sources have changed since it was built: run `make venv`"
     except ModuleNotFoundError:
-        return (
-            "it was not built: install a C compiler and Python's headers (gcc, python3-dev), then reinstall AppSwitch"
-        )
+        return NOT_BUILT
     except (ImportError, OSError) as error:
         return _CANNOT_LOAD.format(error)
     return None

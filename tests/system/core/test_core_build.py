@@ -72,3 +72,8 @@ def test_an_old_damaged_or_missing_core_is_reported(tmp_path):
     assert "takes a C compiler" in said(sys.executable, build_core.__file__, CC="no-such-compiler")
     assert "the compiler failed" in said(sys.executable, build_core.__file__, CC="false")
     assert "it was not built: install a C compiler" in said(*version)
+    place = {"APPSWITCH_RUN_DIR": str(tmp_path / "run"), "HOME": str(tmp_path), "XDG_STATE_HOME": str(tmp_path)}
+    try:
+        assert "slower without the compiled core; it was not built" in said(version[0], "run", "--", "true", **place)
+    finally:
+        said(version[0], "down", "--force", **place)

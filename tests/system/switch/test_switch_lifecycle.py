@@ -1,4 +1,4 @@
-"""A switch's life with real processes: up, down, deaths, and what it keeps hold of (points 1, 12, 13)."""
+"""A switch's life with real processes: up, down, deaths, and what it keeps hold of."""
 
 import contextlib
 import json
@@ -80,10 +80,11 @@ def test_up_twice_is_one_switch_and_down_leaves_nothing(new_switch: NewSwitch) -
 @one_mode
 def test_without_a_switch_every_command_says_so(new_switch: NewSwitch) -> None:
     switch = new_switch()
-    for words in (["status"], ["ps"], ["services"], ["denials"], ["down"], ["ps", "-o", "json"]):
+    for words in (["status"], ["ps"], ["services"], ["denials"], ["ps", "-o", "json"]):
         done = switch.control(*words, status=1)
         assert done.stdout == ""
         assert re.fullmatch(r"appswitch: no switch is up in \S+: start one with `appswitch up`.*\n", done.stderr)
+    assert switch.control("down", status=1).stderr.endswith(": there is nothing to stop\n")
     assert not switch.run_dir.exists()
 
 

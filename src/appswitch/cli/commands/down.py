@@ -13,7 +13,7 @@ from appswitch.control.requests import StopSwitch
 
 def main(values: Values) -> int:
     may_abandon = values.flag("--abandon")
-    with connect_switch(values, own=True) as connection:
+    with connect_switch(values, own=True, advice="there is nothing to stop") as connection:
         reply = connection.request(
             StopSwitch(force=values.flag("--force") or may_abandon, require_standby=not may_abandon)
         )
