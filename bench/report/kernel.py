@@ -35,8 +35,8 @@ def markdown(run: Run) -> str:
 
 wrk and redis-benchmark open a new connection for each request, unless the row says otherwise. *{DEFAULT.capitalize()}*
 and *{KERNEL}* use that [generator](../reference/generators.md#the-kernel-generator) on both sides, and *{FALLBACK}* is
-a default client whose data is copied to a kernel server. The hosts are network namespaces. Between them, the bridge has
-NAT, as for Docker's published ports.
+a client with `--transport tcp`, whose data is copied to a kernel server. The hosts are network namespaces. Between
+them, the bridge has NAT, as for Docker's published ports.
 
 {gaps(run.results)}
 """
