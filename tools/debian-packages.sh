@@ -67,6 +67,7 @@ containerd      containerd
 runc            runc
 crun            crun
 podman          podman
+uidmap          newuidmap
 docker-compose  docker-compose
 containernetworking-plugins  -
 chromium        chromium

@@ -49,6 +49,7 @@ PACKAGES = {
     "dockerd": "docker.io",
     "docker-compose": "docker-compose",
     "podman": "podman",
+    "newuidmap": "uidmap",
     "crun": "crun",
     "/usr/lib/cni/bridge": "containernetworking-plugins",
     "nft": "nftables",
