@@ -24,7 +24,7 @@ pytestmark = pytest.mark.slow
 _CONFIG = """\
 {extra}
 Host *
-HostName {address}
+{address}
 User guest
 IdentityFile {folder}/id
 UserKnownHostsFile {folder}/known-hosts
@@ -38,6 +38,35 @@ _ROUTES = {
     "jump": "Host staging\nProxyJump bastion",
     "two-jumps": "Host staging\nProxyJump bastion,guest@inner:22",
     "command": "Host staging\nProxyCommand ssh -W %h:%p bastion",
+}
+#: Settings with which the proxy is replaced, although that is not simple.
+_REPLACED = {
+    "user-token": "Host staging\nProxyJump %r@bastion",
+    "name-token": "Host staging\nProxyJump %n-gate\nHost staging-gate\nPort 22\nHost %n-gate\nPort 1",
+    "host-token": "Host staging\nProxyJump %r@%h:22",
+    "tokens-in-two-jumps": "Host staging\nProxyJump %r@bastion,%r@inner",
+    "url": "Host staging\nProxyJump ssh://guest@bastion:22",
+    "nested": "Host staging\nProxyJump inner\nHost inner\nProxyJump %r@bastion",
+    "fdpass": "Host staging\nProxyJump bastion\nProxyUseFdpass yes",
+    "percent-in-control-path": "ControlPath {folder}/master-%%z-%n\nHost staging\nProxyJump bastion",
+}
+# `staging` is usable only by its full name.
+_CANONICAL = """\
+CanonicalizeHostname yes
+CanonicalDomains corp.test
+Host staging.corp.test
+{proxy}
+Match final host staging
+Port 1
+Host bastion
+HostName {{address}}
+"""
+#: Settings with which the proxy must stay, and the reason in the warning.
+_KEPT = {
+    "canonical-jump": (_CANONICAL.format(proxy="ProxyJump bastion"), "would change other settings"),
+    "canonical-command": (_CANONICAL.format(proxy="ProxyCommand ssh -W %h:%p bastion"), "would change other settings"),
+    "six-jumps": ("Host staging\nProxyJump a,b,c,d,e,bastion", "more than 5 jump hosts"),
+    "shell": ("Host staging\nProxyJump ${{JUMP_USER-guest}}@bastion", "your shell"),
 }
 #: crypt(3) of "secret".
 _PASSWORD_HASH = "$5$test$WWrwa4obi8ax3SJ0b/3aylCurOaJAsIBh2K09KObHWA"
@@ -62,8 +91,10 @@ class Account:
     def _keygen(self, *words):
         subprocess.run([f"{need('ssh')}-keygen", "-q", *words], cwd=self.folder, check=True)
 
-    def configure(self, extra=""):
-        text = _CONFIG.format(extra=extra, folder=self.folder, address=self.server.host.address)
+    def configure(self, extra="", *, has_address=True):
+        """Write the configuration. With `has_address`, every host's name stands for the server."""
+        address = f"HostName {self.server.host.address}" if has_address else ""
+        text = _CONFIG.format(extra=extra, folder=self.folder, address=address)
         (self.folder / "ssh.conf").write_text(text)
 
     def certify(self, validity="-1h:+1h"):
@@ -178,6 +209,52 @@ def test_it_never_becomes_a_master(account, server, start, route):
     session = account.open_session("staging" if route == "direct" else "bastion")
     assert program.terminate() == 0
     check_session(session, "afterwards")
+
+
+@pytest.mark.parametrize("route", ["user-token", *map(extended, list(_REPLACED)[1:])])
+def test_tokens_and_other_settings_work_beside_a_replaced_proxy(account, server, start, route):
+    account.configure(_REPLACED[route].format(folder=account.folder))
+    program = start()
+    check_forwarding(account.laptop, server)
+    assert account.masters == []
+    assert "warning" not in program.errors()
+
+
+@pytest.mark.parametrize("route", ["canonical-jump", *map(extended, list(_KEPT)[1:])])
+def test_a_proxy_that_cannot_be_replaced_stays_with_a_warning(account, server, start, route):
+    settings, reason = _KEPT[route]
+    address = account.server.host.address
+    for host in (account.laptop, account.server.host):
+        host.hosts_file.write_text(f"127.0.0.1 localhost\n{address} staging.corp.test staging.corp.test.\n")
+    account.configure(settings.format(address=address), has_address="Canonical" not in settings)
+    before = account.server.logins
+    program = start()
+    check_forwarding(account.laptop, server)
+    assert program.errors().count(reason) == program.errors().count("may become a ControlMaster") == 1
+    assert account.server.logins > before + 1
+    assert not [name for name in account.masters if "staging" in name]
+    assert len(account.masters) == 1, "only the first jump host's ssh becomes a master"
+
+
+def test_a_first_login_that_fails_is_repeated_once_with_the_users_own_proxy(account, server, start, forward):
+    script = account.folder / "old/ssh"
+    script.parent.mkdir(exist_ok=True)
+    write_script(script, 'case $1 in -o*) exit 64;; esac; exec ssh "$@"')  # a wrapper that takes no options
+    account.configure(f"Host staging\nProxyCommand {script} -W %h:%p bastion")
+    program = start()
+    account.end_far_ends()
+    program.wait_output("is lost")
+    check_forwarding(account.laptop, server)
+    assert program.errors().count("the login has failed with the replacement") == 1
+    assert "master-staging" not in account.masters
+    assert program.terminate() == 0
+
+    account.configure("Host staging\nProxyJump other\nHost other\nBatchMode yes")
+    account.expire()
+    before = account.refusals
+    program = forward(account.laptop, "localhost:7000", "--via=staging", ssh=account.server, fails=True)
+    assert "make `ssh staging` work first" in program.errors()
+    assert account.refusals == before + 2
 
 
 @pytest.mark.extended

@@ -60,7 +60,7 @@ def test_no_other_listening_address_is_accepted(address, host):
 @pytest.mark.parametrize("destination", ["", "-v", "me@-v", "ssh://-v", "a b", "a;b", "$(a)", "a\n", "%h"])
 def test_a_destination_is_never_an_option_or_code(destination):
     with pytest.raises(ForwardError, match="--via takes"):
-        ssh.start(destination)
+        ssh.start(destination, pytest.fail)
 
 
 @pytest.mark.security

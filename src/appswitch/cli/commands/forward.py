@@ -54,7 +54,7 @@ def _near_end(values: Values) -> int:
     if via is None:
         _check_not_itself(job, name)
     else:  # before any port is opened, which the forked process would hold
-        job = job._replace(via=via, ssh=ssh.start(via), remote_tags=options.pop("tag", []))
+        job = job._replace(via=via, ssh=ssh.start(via, warn), remote_tags=options.pop("tag", []))
     if name is not None:
         job, options = jobs.as_server(job._replace(name=check_name(name)), options)
         run.find_or_start_switch(values.one(RUN_DIR.name)).close()

@@ -17,6 +17,7 @@ import socket
 import subprocess
 import time
 import tty
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -50,6 +51,7 @@ START = b"+"
 STOP = b"-"
 STOP_SILENT = b"!"  # the link has gone silent, so the masters that exist now count as dead
 WATCH_CREDENTIALS = b"?"
+KEEP_PROXY = b"="  # further logins use the user's ProxyJump or ProxyCommand as it is
 #: The answer to WATCH_CREDENTIALS, once they differ from those of the last login.
 CREDENTIALS_CHANGED = b"changed"
 
@@ -61,9 +63,10 @@ class SshExit(NamedTuple):
     is_refused: bool
     has_agent_refused: bool
     had_master: bool
+    has_replaced_proxy: bool
 
 
-def start(destination: str) -> int:
+def start(destination: str, warn: Callable[[str], None]) -> int:
     """Fork the process that runs ssh, and return the socket to it. Raises ForwardError."""
     is_plain = all(character.isalnum() or character in _DESTINATION_PUNCTUATION for character in destination)
     if not (destination and is_plain) or any(word.startswith("-") for word in re.split("[@/[]", destination)):
@@ -76,25 +79,27 @@ def start(destination: str) -> int:
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     if os.fork() == 0:
         ours.close()
-        forked.run_and_exit("running ssh", partial(_serve, theirs, program, destination))
+        forked.run_and_exit("running ssh", partial(_serve, theirs, program, destination, warn))
     theirs.close()
     return ours.detach()
 
 
-def _serve(forwarder: socket.socket, program: str, destination: str) -> None:
+def _serve(forwarder: socket.socket, program: str, destination: str, warn: Callable[[str], None]) -> None:
     with suppress(ConnectionError):  # the forwarder has exited
-        _SshRunner(forwarder, program, destination).serve()
+        _SshRunner(forwarder, program, destination, warn).serve()
 
 
 class _SshRunner:
     """Answers the forwarder's messages, and remembers which masters are dead."""
 
-    def __init__(self, forwarder: socket.socket, program: str, destination: str) -> None:
+    def __init__(self, forwarder: socket.socket, program: str, destination: str, warn: Callable[[str], None]) -> None:
         self._forwarder = forwarder
         self._program = program
-        self._target = ("--", destination)
+        self._warn = warn
         version = subprocess.run([program, *_NEW_OPTIONS, "-V"], stdin=subprocess.DEVNULL, capture_output=True)
-        self._options = _OPTIONS if version.returncode else (*_OPTIONS, *_NEW_OPTIONS)
+        options = _OPTIONS if version.returncode else (*_OPTIONS, *_NEW_OPTIONS)
+        self._target = (*options, "--", destination, _REMOTE_COMMAND)
+        self._keeps_proxy = False
         self._dead_masters: set[FileVersion] | None = None
         # The state of the last login:
         self._route = SshRoute((), ())
@@ -111,16 +116,21 @@ class _SshRunner:
                 self._avoid_masters()
             elif message == WATCH_CREDENTIALS:
                 self._watch_credentials()
+            elif message == KEEP_PROXY:
+                self._keeps_proxy = True
 
     def _log_in(self, stdin: int, stdout: int) -> SshExit:
-        self._route = find_route(self._program, self._target, self._dead_masters)
+        route = find_route(self._program, self._target, self._dead_masters, keeps_proxy=self._keeps_proxy)
+        if route.warning not in ("", self._route.warning):
+            self._warn(route.warning)
+        self._route = route
         self._credentials = self._route.credentials()
         had_master = bool(self._route.masters().difference(self._dead_masters or ()))
-        command = [self._program, *self._options, *self._route.options, *self._target, _REMOTE_COMMAND]
-        code, errors = _run(self._forwarder, command, stdin, stdout)
+        code, errors = _run(self._forwarder, [self._program, *route.options, *self._target], stdin, stdout)
         if logins.is_silent_loss(code, errors):
             self._avoid_masters()
-        return SshExit(code, logins.is_refused(code, errors), logins.has_agent_refused(errors), had_master)
+        is_refused = logins.is_refused(code, errors)
+        return SshExit(code, is_refused, logins.has_agent_refused(errors), had_master, route.replaces_proxy)
 
     def _avoid_masters(self) -> None:
         self._dead_masters = self._route.masters().union(self._dead_masters or ())

@@ -1,6 +1,8 @@
 """Reads the user's ssh settings, and chooses options with which no ssh on the way becomes a ControlMaster.
 
 ssh passes no option on to the ssh of a jump host. So each `ProxyJump` becomes a `ProxyCommand` that has the options.
+A proxy on the command line can change other settings, as by turning `CanonicalizeHostname` off. The output of `ssh -G`
+shows that, and the user's proxy then stays as it is.
 """
 
 from __future__ import annotations
@@ -21,6 +23,8 @@ _MAX_JUMPS = 5
 #: Seconds for the agent to list its keys.
 _AGENT_TIMEOUT = 2.0
 _JUMP_HOST = re.compile(r"(?:ssh://)?(?:(?P<user>.+)@)?\[?(?P<host>(?<=\[)[^]]+|[^:]+)\]?(?::(?P<port>[0-9]+))?")
+#: ssh passes a `ProxyJump` to the shell without quotes, so other characters may stand for something else.
+_PLAIN_JUMP_HOSTS = re.compile(r"[\w.,:@/+\[\]-]+")
 _SSH_AS_PROXY = re.compile(r"(?:\S*/)?ssh(?= )")
 _TOKENS = {"%h": "hostname", "%n": "host", "%p": "port", "%r": "user"}
 
@@ -35,6 +39,10 @@ class SshRoute(NamedTuple):
 
     options: Sequence[str]
     hops: Sequence[SshSettings]
+    #: Whether the options replace the host's `ProxyJump` or `ProxyCommand`.
+    replaces_proxy: bool = False
+    #: Says which proxy on the way stays as it is, and what its jump host loses. It is "" if none does.
+    warning: str = ""
 
     def masters(self) -> set[FileVersion]:
         """Return the sockets of the ControlMasters that exist now."""
@@ -46,37 +54,100 @@ class SshRoute(NamedTuple):
         return [files, self.masters(), [_agent_keys(hop) for hop in self.hops]]
 
 
-def find_route(program: str, target: Sequence[str], dead: Collection[FileVersion] | None, jumps: int = 0) -> SshRoute:
-    """Return the route to the host that the arguments `target` name.
+class _Proxy(NamedTuple):
+    """The options that replace a host's proxy, or else the `obstacle` to that, and the route to its jump host."""
 
-    `dead` has the masters to avoid, and is None until the first silent loss.
+    options: Sequence[str] = ()
+    obstacle: str = ""
+    jump: SshRoute = SshRoute((), ())
+
+
+def find_route(
+    program: str,
+    target: Sequence[str],
+    dead: Collection[FileVersion] | None,
+    *,
+    keeps_proxy: bool = False,
+    earlier_hosts: str = "",
+    jumps: int = 0,
+) -> SshRoute:
+    """Return the route for ssh's arguments `target`. They must be complete, because a `Match` may depend on any.
+
+    `dead` has the masters to avoid, and is None until the first silent loss. With `keeps_proxy`, the host's `ProxyJump`
+    or `ProxyCommand` stays as it is. For a jump host, `earlier_hosts` are those before it in a `ProxyJump`.
     """
-    settings = _read_settings(program, target)
+    own_jump = ["-J", earlier_hosts] if earlier_hosts else []  # ssh refuses this beside a replacement
+    settings = _read_settings(program, [*own_jump, *target])
     options = ["-oControlMaster=no"]
-    hops = [settings]
-    if _master(settings) in (dead or ()):
-        options.append("-oControlPath=none")
-    elif path := _first(settings, "controlpath"):
-        options += ["-S", path]  # its name may depend on ProxyJump, which is replaced
     if _first(settings, "loglevel") in ("SILENT", "QUIET"):
         options.append("-oLogLevel=ERROR")  # only its messages tell a refusal from a network's failure
     if not _can_prompt():  # ssh would send empty passwords, and the server counts each as a failure
         options += ["-oPasswordAuthentication=no", "-oNumberOfPasswordPrompts=1"]
-    proxy = _first(settings, "proxycommand")
-    if jump_hosts := _first(settings, "proxyjump"):
-        if jumps < _MAX_JUMPS and (jump := _jump_arguments(jump_hosts)):
-            route = find_route(program, jump, dead, jumps + 1)
-            hops += route.hops
-            before = shlex.join([program, *route.options]).replace("%", "%%")
-            after = shlex.join(jump[2:] if _has_own_proxy(route, jump) else jump)
-            options.append(f"-oProxyCommand={before} -W '[%h]:%p' {after.replace('%', '%%')}")
-    elif match := _SSH_AS_PROXY.match(proxy):
-        # Its master's socket is unknown, so after any silent loss it uses none.
-        added = " -oControlMaster=no" if dead is None else " -oControlMaster=no -oControlPath=none"
-        options.append(f"-oProxyCommand={match[0]}{added}{proxy[match.end() :]}")
-    elif not proxy and not _first(settings, "connecttimeout"):  # a proxy may be asking for a password meanwhile
-        options.append(f"-oConnectTimeout={_CONNECT_TIMEOUT}")
-    return SshRoute(options, hops)
+    if not any(keyword in settings for keyword in ("proxyjump", "proxycommand", "connecttimeout")):
+        options.append(f"-oConnectTimeout={_CONNECT_TIMEOUT}")  # a proxy may be asking for a password meanwhile
+    if "proxyjump" in settings:
+        proxy = _replace_jump(program, settings, dead, jumps)
+    else:
+        proxy = _replace_command(_first(settings, "proxycommand"), dead)
+    # The name of the master's socket may depend on ProxyJump.
+    path = _first(settings, "controlpath").replace("%", "%%")
+    same_master = ["-S", path] if path and proxy.options else []
+    obstacle = proxy.obstacle
+    if proxy.options and keeps_proxy:
+        obstacle = "the login has failed with the replacement"
+    elif proxy.options:
+        obstacle = _side_effect(settings, _read_settings(program, [*same_master, *proxy.options, *target]))
+    replaces_proxy = bool(proxy.options) and not obstacle
+    if _master(settings) in (dead or ()):
+        options.append("-oControlPath=none")
+    elif replaces_proxy:
+        options += same_master
+    hops = [settings, *proxy.jump.hops]
+    if replaces_proxy:
+        return SshRoute([*options, *proxy.options], hops, replaces_proxy=True, warning=proxy.jump.warning)
+    return SshRoute([*options, *own_jump], hops, warning=obstacle and _kept_proxy_warning(settings, obstacle))
+
+
+def _replace_jump(program: str, settings: SshSettings, dead: Collection[FileVersion] | None, jumps: int) -> _Proxy:
+    """Return a `ProxyCommand` that does what the host's `ProxyJump` does, with our options for the jump host."""
+    if jumps >= _MAX_JUMPS:
+        return _Proxy(obstacle=f"more than {_MAX_JUMPS} jump hosts are on the way")
+    jump_hosts = _expand_jump_hosts(settings)
+    earlier, _, last = jump_hosts.rpartition(",")
+    if not (_PLAIN_JUMP_HOSTS.fullmatch(jump_hosts) and (jump := _jump_arguments(last))):
+        return _Proxy(obstacle="only ssh and your shell can expand it")
+    forwarding = "-W", f"[{_first(settings, 'hostname')}]:{_first(settings, 'port')}"
+    route = find_route(program, [*forwarding, *jump], dead, earlier_hosts=earlier, jumps=jumps + 1)
+    command = shlex.join([program, *route.options, *forwarding, *jump]).replace("%", "%%")
+    return _Proxy([f"-oProxyCommand={command}", "-oProxyUseFdpass=no"], jump=route)  # a ProxyJump implies the second
+
+
+def _replace_command(command: str, dead: Collection[FileVersion] | None) -> _Proxy:
+    """Return a `ProxyCommand` with our options, if it runs ssh."""
+    if (match := _SSH_AS_PROXY.match(command)) is None:
+        return _Proxy()
+    # Its master's socket is unknown, so after any silent loss it uses none.
+    added = " -oControlMaster=no" if dead is None else " -oControlMaster=no -oControlPath=none"
+    return _Proxy([f"-oProxyCommand={match[0]}{added}{command[match.end() :]}"])
+
+
+def _side_effect(before: SshSettings, after: SshSettings) -> str:
+    """Describe what the replacement of a proxy changes beside that proxy, or return "" if it changes nothing."""
+    if not after:
+        return "ssh refuses the replacement"
+    others = sorted((before.keys() | after.keys()) - {"proxyjump", "proxycommand"})
+    changed = [keyword for keyword in others if before.get(keyword) != after.get(keyword)]
+    return f"a replacement would change other settings ({', '.join(changed)})" if changed else ""
+
+
+def _kept_proxy_warning(settings: SshSettings, obstacle: str) -> str:
+    keyword = "ProxyJump" if "proxyjump" in settings else "ProxyCommand"
+    return (
+        f"the {keyword} of {_first(settings, 'hostname')} is used as it is, because {obstacle}. So the jump host's ssh "
+        "may become a ControlMaster, whose other sessions end with this forwarder, may wait for a dead master, and may "
+        "send empty passwords if it cannot prompt: give that host `ControlPath none`, and `BatchMode yes` if it needs "
+        "no prompt"
+    )
 
 
 def _read_settings(program: str, target: Sequence[str]) -> SshSettings:
@@ -103,18 +174,18 @@ def _first(settings: SshSettings, keyword: str) -> str:
     return next(iter(settings.get(keyword, ())), "")
 
 
-def _jump_arguments(jump_hosts: str) -> list[str]:
-    """Return the arguments of ssh that lead to the last host of a `ProxyJump`, or none if that is invalid."""
-    earlier, _, last = jump_hosts.rpartition(",")
-    if (match := _JUMP_HOST.fullmatch(last)) is None:
+def _expand_jump_hosts(settings: SshSettings) -> str:
+    """Return the host's `ProxyJump` with its tokens expanded. A token whose value is unknown stays."""
+    values = {token: _first(settings, keyword) for token, keyword in _TOKENS.items()}
+    return re.sub("%.", lambda match: values.get(match[0]) or match[0], _first(settings, "proxyjump"))
+
+
+def _jump_arguments(jump_host: str) -> list[str]:
+    """Return the arguments of ssh that lead to one host of a `ProxyJump`, or none if that is invalid."""
+    if (match := _JUMP_HOST.fullmatch(jump_host)) is None:
         return []
-    values = {"-J": earlier, "-l": match["user"], "-p": match["port"]}
+    values = {"-l": match["user"], "-p": match["port"]}
     return [*(word for flag, value in values.items() if value for word in (flag, value)), "--", match["host"]]
-
-
-def _has_own_proxy(route: SshRoute, jump: Sequence[str]) -> bool:
-    """Return whether the route's ProxyCommand replaces the -J of these arguments. ssh refuses to take both."""
-    return jump[0] == "-J" and len(route.hops) > 1
 
 
 def _master(settings: SshSettings) -> FileVersion | None:

@@ -49,8 +49,8 @@ _MAX_DELAY = 30.0
 class TunnelClient:
     """Keeps one tunnel up. `on_status` gets a forward's index and its status.
 
-    If the first login fails, the event loop raises ForwardError. After that, logins are retried without end, but
-    refused ones only as `logins.retry_time` allows.
+    If the first login fails, also with the user's own `ProxyJump` or `ProxyCommand`, the event loop raises
+    ForwardError. After that, logins are retried without end, but refused ones only as `logins.retry_time` allows.
     """
 
     def __init__(
@@ -220,7 +220,12 @@ class TunnelClient:
     def _on_exit(self, result: ssh.SshExit) -> None:
         has_greeted = self._tunnel is not None
         if not self._was_ready:
-            raise ForwardError(ssh.failure(self._job.via, result.code, has_greeted=has_greeted))
+            if has_greeted or result.code != logins.EXIT_SSH_FAILED or not result.has_replaced_proxy:
+                raise ForwardError(ssh.failure(self._job.via, result.code, has_greeted=has_greeted))
+            self._end_login("")
+            self._send(ssh.KEEP_PROXY)
+            self._log_in()
+            return
         self._end_login("")
         if not has_greeted and (result.is_refused or (self._has_timed_out and not result.had_master)):
             self._needs_user = self._has_timed_out or result.has_agent_refused
