@@ -73,6 +73,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
 Between the processes of one host:
 
     control protocol         0.1.0                       control/wire.py, control/requests.py
+    check of a part's claims 0.9.0                       control/requests.py
     HTTP API                 0.2.0                       switch/api/documents.py
     channel messages         0.1.0                       channel/codec.py, channel/messages.py
     worker and relay         0.2.0                       model/cluster/relay_messages.py

@@ -91,6 +91,17 @@ class GetPartHosts(ControlRequest, op="part_hosts"):
     forget: bool = False
 
 
+class CheckPartClaims(ControlRequest, op="check_part_claims"):
+    """Fails if the policy's owners deny these claims to the caller on this host. Root may ask for another `user`."""
+
+    name: str
+    ip: str | None = None
+    hostname: str | None = None
+    tags: Sequence[str] = ()
+    has_url: bool = False
+    user: Annotated[int, (0, 2**32 - 1)] | None = None
+
+
 class AssignSingletons(ControlRequest, op="assign_singletons"):
     """Assigns the singletons with these labels to this host. With `release`, it gives them up once they have exited."""
 

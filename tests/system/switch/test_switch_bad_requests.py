@@ -209,6 +209,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "app": {"file": "x", "names": []},
         "forget_ports": {"file": "x", "parts": [], "ports": []},
         "part_hosts": {"names": []},
+        "check_part_claims": {"name": "x"},
         "assign_singletons": {"labels": []},
         "may_control_apps": {"cookie": 1},
         "focus": {"file": "x"},

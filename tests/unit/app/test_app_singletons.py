@@ -58,3 +58,28 @@ def test_malformed_values_of_other_hosts_are_ignored(value):
     assert singletons.running_parts([("b", "shop/db", value)]) == []
     answers = {"a": value, "b": [value], "c": {"programs": value}}
     assert remote_parts.combine(Plan("shop", "", {}, {}, []), Observation(), answers) == ()
+
+
+@pytest.mark.security
+@pytest.mark.parametrize(
+    ("own", "author", "reported", "expected"),
+    [
+        pytest.param((1, "a"), "b", (2, "b"), (1, "a"), id="a claim"),
+        pytest.param((1, "a"), "d", (2, "b"), (1, "a"), id="a claim that an owner relays"),
+        pytest.param((1, "a"), "b", (3, ""), (1, "a"), id="a release"),
+        pytest.param((2, ""), "b", (3, "b"), (2, ""), id="a claim of a free part"),
+        pytest.param((2, "b"), "a", (1, "a"), (1, "a"), id="a claim that was adopted earlier"),
+        pytest.param((1, "a"), "b", (2, "d"), (2, "d"), id="an owner's claim that it relays"),
+        pytest.param((1, "a"), "a", (2, ""), (2, ""), id="an owner's release"),
+        pytest.param((1, "b"), "c", (1, "b"), (1, "b"), id="a former owner keeps its data"),
+        pytest.param((1, "b"), "b", (2, ""), (2, ""), id="a former owner releases"),
+    ],
+)
+def test_a_host_that_owners_refuse_overrules_no_owner(own, author, reported, expected):
+    def view(fields):
+        return {"shop/db": Assignment(*fields, 0)}
+
+    def may_claim(host, name):
+        return name == "shop" and host in ("a", "d")
+
+    assert singletons.adopt(view(own), {author: view(reported)}, may_claim) == view(expected)

@@ -1,7 +1,8 @@
 """Decides which host has each *singleton*, a part of an application that must run only once. This module does no I/O.
 
 A host has a singleton from its start until `app down` there, also while the part or the host is down. Every host keeps
-and publishes all assignments, so that they outlast any one host. Of two assignments, the higher generation wins.
+and publishes all assignments, so that they outlast any one host. Of two assignments, the higher generation wins, unless
+the policy's owners refuse its host.
 
 A singleton can run twice if a host runs 0.5.0 or older. Those versions reject a file with the key, and check nothing
 without it.
@@ -11,7 +12,7 @@ Adding or removing the key `singleton` counts as a change of the part, so the ne
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.model.apps import app_tags
@@ -67,6 +68,27 @@ def merge(views: Iterable[Mapping[str, Assignment]]) -> dict[str, Assignment]:
             latest[label] = max(assignment, latest.get(label, assignment))
     kept = sorted(latest, key=lambda label: (not latest[label].host, label))[:MAX_ASSIGNMENTS]
     return {label: latest[label] for label in kept}
+
+
+def adopt(
+    own: Mapping[str, Assignment], views: Mapping[str, Mapping[str, Assignment]], may_claim: Callable[[str, str], bool]
+) -> dict[str, Assignment]:
+    """Merge this host's assignments with the `views` of other hosts, by host. `may_claim` takes a host and a name.
+
+    An assignment to a host that may not claim the name loses against any other, and so does a release that such a host
+    reports. It still counts if there is no other, because that host may have had the part under an earlier policy.
+    """
+    rightful: list[dict[str, Assignment]] = []
+    for author, view in (("", own), *views.items()):
+        hosts = {label: assignment.host or author for label, assignment in view.items()}
+        rightful.append(
+            {label: view[label] for label, host in hosts.items() if not host or may_claim(host, _name_of(label))}
+        )
+    return merge([merge([own, *views.values()]) | merge(rightful)])
+
+
+def _name_of(label: str) -> str:
+    return app_tags.split(label)[0]
 
 
 def encode(cluster: str, assignments: Mapping[str, Assignment]) -> list[object]:

@@ -53,8 +53,8 @@ class Owner(NamedTuple):
     def stored_fields(self) -> tuple[object, ...]:
         return self.names, self.networks, self.tags, self.gateway, self.by and self.by.stored_fields(), self.line
 
-    def grants(self, party: Party) -> bool:
-        return self.by is not None and self.by.matches(party, unknown=False)
+    def grants(self, party: Party, *, unknown: bool = False) -> bool:
+        return self.by is not None and self.by.matches(party, unknown=unknown)
 
 
 class Owners:
@@ -67,6 +67,7 @@ class Owners:
     def __init__(self, entries: Sequence[Owner] = (), title: str = "", network: IPv4Network = _DEFAULT_NETWORK) -> None:
         self.entries, self.title, self.network = tuple(entries), title, network
         self.held: HeldNames = {}
+        self._grants_unknown = False
         self._exact: dict[str, list[Owner]] = {}
         self._patterns: list[tuple[str, Owner]] = []
         self._tags: dict[str, list[tuple[str, Owner]]] = {}
@@ -90,6 +91,15 @@ class Owners:
         """Return a copy that also reserves the current addresses of owned names, which a pattern cannot predict."""
         other = copy(self)
         other.held = held
+        return other
+
+    def for_any_user(self) -> Owners:
+        """Return a copy that refuses a party without a known user only if it would refuse every user of its host.
+
+        The copy is for what is remembered of an absent host, whose users are unknown. It must not admit a program.
+        """
+        other = copy(self)
+        other._grants_unknown = True
         return other
 
     def names_to_hold(self, address: bytes, claims: Iterable[Party]) -> list[str]:
@@ -197,7 +207,7 @@ class Owners:
 
     def _check(self, party: Party, subject: str, covering: Sequence[Owner]) -> Verdict | None:
         """Return a denial unless `covering` is empty or one of its entries grants the claim to the party."""
-        if not covering or any(entry.grants(party) for entry in covering):
+        if not covering or any(entry.grants(party, unknown=self._grants_unknown) for entry in covering):
             return None
         user = party.user or (None if party.uid == NO_UID else party.uid)
         who = "an unknown user" if user is None else f"user {str(user)[:_MAX_QUOTED]}"

@@ -65,12 +65,23 @@ def check_program(table: Table, entry: ProgramEntry) -> None:
     if table.policy.owners():
         _raise_if_denied(refusal(table, entry))
         if entry.options.open:
-            check_url(table, entry.identity)
+            check_url(table, entry.identity.name or "", entry.identity.uid)
 
 
-def check_url(table: Table, identity: Identity) -> None:
-    """Raise Refusal if the policy reserves a program's URL for others."""
-    _raise_if_denied(url_refusal(table, identity.name or "", identity.uid))
+def check_url(table: Table, name: str, uid: int) -> None:
+    """Raise Refusal if the policy reserves the URL of a name for others than this user."""
+    _raise_if_denied(url_refusal(table, name, uid))
+
+
+def check_names(table: Table, names: Iterable[str], uid: int | None) -> None:
+    """Raise Refusal if one of the names is denied to this user of this host, or for None to all. Raises OSError."""
+    if not (owners := table.policy.owners()):
+        return
+    if uid is None:
+        _raise_if_denied(owners.for_any_user().name_refusal(Party(host=table.policy.host()), names))
+    else:
+        users.publish_local(table, [uid])
+        _raise_if_denied(owners.name_refusal(table.policy.claimant("", uid), names))
 
 
 def check_tags(table: Table, before: Identity, after: Identity) -> None:

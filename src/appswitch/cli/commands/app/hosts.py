@@ -17,7 +17,7 @@ from appswitch.cli.parsing.options import Option, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import AssignSingletons
+from appswitch.control.requests import AssignSingletons, CheckPartClaims
 from appswitch.features.apps import readiness, remote_parts, status
 from appswitch.features.apps.file.document import RUN
 from appswitch.features.apps.part_set import PartSet
@@ -98,8 +98,13 @@ class HostParts:
             self._file.write(wanted)
 
 
-def check_parts(values: Values, run_dir: RunDir, plan: Plan, keys: Collection[str], cluster: ClusterParts) -> list[str]:
-    """Check the parts that are about to start, and return the labels of the singletons that --force takes."""
+def check_parts(
+    values: Values, run_dir: RunDir, plan: Plan, keys: Collection[str], cluster: ClusterParts, user: int | None = None
+) -> list[str]:
+    """Check the parts that are about to start, and return the labels of the singletons that --force takes.
+
+    `user` is the one that they will run as, if that is not the caller.
+    """
     parts = [plan.parts[key] for key in keys]
     new = [part for part in parts if part.kind == RUN and not cluster.runs_here(part.label)]
     deadline = time.monotonic() + _RELEASE_WAIT
@@ -108,6 +113,9 @@ def check_parts(values: Values, run_dir: RunDir, plan: Plan, keys: Collection[st
             raise SwitchError(refusals[0])
         time.sleep(_RETRY_INTERVAL)
         cluster = remote_parts.find(run_dir, plan)
+    taken = [part for part in parts if values.flag(FORCE.name) and part.label in cluster.remembered.singletons]
+    for part in taken:
+        _check_claims(run_dir, part, cluster.observed.host_name, user)
     for part in new:
         if (part.is_singleton or not part.is_scalable) and (hosts := ", ".join(cluster.hosts_of(part.label))):
             advice = f"stop one with `appswitch app down {part.key}`"
@@ -118,8 +126,22 @@ def check_parts(values: Values, run_dir: RunDir, plan: Plan, keys: Collection[st
             )
     for warning in warnings.shared_hostnames(parts, {part.key: cluster.hosts_of(part.label) for part in parts}):
         warn(warning)
-    assigned = [part.label for part in parts if part.label in cluster.remembered.singletons]
-    return assigned if values.flag(FORCE.name) else []
+    return [part.label for part in taken]
+
+
+def _check_claims(run_dir: RunDir, part: Part, host: str, user: int | None) -> None:
+    """Raise SwitchError if the policy's owners would refuse the part's start, which comes after its move."""
+    options = [option.partition("=")[::2] for option in part.instance_arguments(1, host)]
+    request = CheckPartClaims(
+        name=part.host,
+        ip=dict(options).get("--ip"),
+        hostname=dict(options).get("--hostname"),
+        tags=[value for flag, value in options if flag == "--tag"],
+        has_url=bool(part.opens) or part.opens_any,
+        user=user,
+    )
+    with suppress(client.Unsupported):  # a switch up to 0.8.0 cannot check
+        client.request(run_dir, request)
 
 
 def _refusal(part: Part, cluster: ClusterParts) -> str | None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import grp
 import os
+import pwd
 import re
 import time
 from collections.abc import Callable
@@ -62,7 +63,7 @@ def export(values: Values, args: list[str]) -> int:
     keys = plan.with_host_steps(plan.select(args[1:], with_needs=not values.flag("--only")))
     units = systemd.units(plan, keys, settings)
     run_dir = switches.run_dirs(values)[0]
-    taken = _check_other_hosts(values, run_dir, plan, keys)
+    taken = _check_other_hosts(values, run_dir, plan, keys, settings.user)
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     folder = Path(values.one("--to") or ("/etc/systemd/system" if settings.is_system else f"{config}/systemd/user"))
     if too_long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
@@ -90,13 +91,25 @@ def export(values: Values, args: list[str]) -> int:
     return print_stderr(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`")
 
 
-def _check_other_hosts(values: Values, run_dir: RunDir, plan: Plan, keys: list[str]) -> list[str]:
+def _check_other_hosts(values: Values, run_dir: RunDir, plan: Plan, keys: list[str], user: str | None) -> list[str]:
     """Like `hosts.check_parts`, but accept all parts if no switch answers. Each unit checks again when it starts."""
     try:
         cluster = remote_parts.find(run_dir, plan)
     except SwitchError:
         return []
-    return hosts.check_parts(values, run_dir, plan, keys, cluster)
+    is_moving = values.flag(hosts.FORCE.name) and bool(cluster.remembered.singletons)
+    return hosts.check_parts(values, run_dir, plan, keys, cluster, _uid_of(user) if user and is_moving else None)
+
+
+def _uid_of(user: str) -> int:
+    """Return the ID for a user's name or number. Raises SwitchError if there is none."""
+    try:
+        return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
+    except KeyError:
+        raise SwitchError(
+            f"this host has no user {user}, so the units could not start the singletons that {hosts.FORCE.name} "
+            "takes: create that user first"
+        ) from None
 
 
 def _earlier_export(plan: Plan, folder: Path) -> set[str]:

@@ -37,6 +37,7 @@ class Applications(SupervisorExtension):
     def add_handlers(self, dispatcher: Dispatcher, membership_path: str) -> None:
         self._part_hosts.membership_path = membership_path
         dispatcher.on(requests.GetPartHosts, self._part_hosts.describe)
+        dispatcher.on(requests.CheckPartClaims, self._part_hosts.check_claims)
         dispatcher.on(requests.AssignSingletons, self._part_hosts.assign)
         dispatcher.on(requests.OpenPort, self._open_requests.handle)
         dispatcher.on(requests.SetFocus, self._focus.handle)

@@ -55,7 +55,7 @@ class OpenRequests:
             return  # it is already open
         self._focus.check_url(entry)
         with closing(Table(context.run_dir.table)) as table:
-            owners.check_url(table, entry.identity)
+            owners.check_url(table, entry.identity.name or "", entry.identity.uid)
         conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
         if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
             self._remove(ended)

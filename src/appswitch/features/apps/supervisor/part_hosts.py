@@ -10,17 +10,22 @@ import json
 import logging
 import os
 import select
-from contextlib import closing, suppress
-from functools import partial
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
+from functools import cache, partial
 
 from appswitch import formats
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import AssignSingletons, GetPartHosts
+from appswitch.control.requests import AssignSingletons, CheckPartClaims, GetPartHosts
 from appswitch.linux import storage
 from appswitch.model.apps import app_tags, singletons
 from appswitch.model.apps.app_tags import COMMAND_PART
 from appswitch.model.apps.singletons import ASSIGNMENTS_RECORD, PART_RECORD, Assignment, RunningPart
+from appswitch.model.identity import Refusal
+from appswitch.model.policy.party import Party
 from appswitch.router import membership
+from appswitch.switch import program_request
+from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
@@ -78,19 +83,43 @@ class PartHosts:
         }
         self._context.control.reply(client, {"ok": True, "result": {"seen": bool(seen), "singletons": elsewhere}})
 
+    def check_claims(self, client: ControlClient, request: CheckPartClaims) -> None:
+        """Refuse the request if the policy's owners would refuse the part's start."""
+        uid = request.user if client.uid == 0 and request.user is not None else client.uid
+        spec = {"name": request.name, "ip": request.ip, "hostname": request.hostname, "tags": request.tags}
+        with self._table() as table:
+            owners.check_request(table, program_request.check_request(spec), uid)
+            if request.has_url:
+                owners.check_url(table, request.name, uid)
+        self._context.control.reply(client, {"ok": True})
+
     def assign(self, client: ControlClient, request: AssignSingletons) -> None:
-        """Give the caller's singletons to this host, or release those that it has."""
+        """Give the caller's singletons to this host, or release those that it has. A refusal changes none of them."""
         self._update()
-        for label in self._assignments.keys() & set(request.labels):
-            previous = self._assignments[label]
+        known = {label: self._assignments[label] for label in request.labels if label in self._assignments}
+        for label, previous in known.items():
             if client.uid not in (0, previous.uid):
                 raise SwitchError(f"{label} belongs to user {previous.uid}: run this command as that user, or as root")
-            if not request.release:
+        if request.release:
+            self._releasing |= {label for label, previous in known.items() if previous.host == self._own_name}
+        elif known:
+            with self._table() as table:  # root may be exporting units for any user
+                owners.check_names(table, [app_tags.split(label)[0] for label in known], client.uid or None)
+            for label, previous in known.items():
                 self._assignments[label] = singletons.successor(previous, self._own_name, previous.uid)
-            elif previous.host == self._own_name:
-                self._releasing.add(label)
         self._update()
         self._context.control.reply(client, {"ok": True})
+
+    @contextmanager
+    def _table(self) -> Iterator[Table]:
+        """Yield the table for a request. Raises SwitchError in place of a Refusal or an OSError."""
+        try:
+            with closing(Table(self._context.run_dir.table)) as table:
+                yield table
+        except Refusal as refusal:
+            raise SwitchError(str(refusal)) from None
+        except OSError as error:
+            raise SwitchError(f"the switch cannot check the policy's owners ({error}): try again") from None
 
     def _on_table_change(self, watcher: changes.Watcher, _events: int) -> None:
         watcher.clear()
@@ -143,8 +172,12 @@ class PartHosts:
 
     def _settle(self, table: Table, cluster: str, parts: dict[str, RunningPart]) -> None:
         """Adopt the assignments of other hosts, take the free singletons that run here, and release the ended ones."""
-        views = (singletons.decode(cluster, record.value) for record in table.records.of_kind(ASSIGNMENTS_RECORD))
-        latest = singletons.merge([self._assignments, *views])
+        records = table.records.of_kind(ASSIGNMENTS_RECORD)
+        views = {record.host: singletons.decode(cluster, record.value) for record in records}
+        own = singletons.merge([self._assignments, views.pop("", {})])
+        by_host = table.policy.owners().for_any_user()
+        may_claim = cache(lambda host, name: by_host.name_refusal(Party(host=host), [name]) is None)
+        latest = singletons.adopt(own, views, may_claim)
         for label, part in parts.items():
             if part.is_singleton and (label not in latest or not latest[label].host):
                 latest[label] = singletons.successor(latest.get(label), self._own_name, part.uid)
