@@ -1,7 +1,8 @@
 """Decides what stays reserved after the last program of a name has ended. Such a reservation is a *hold*.
 
 Without it, the name of a server that restarts would go to outside DNS, and might lead to a stranger. While it is held,
-it resolves, and connections are refused. A hold prevents nothing else: any live program outranks it.
+it resolves, and connections are refused. A hold prevents nothing else: any live program outranks it, and a policy
+that gives the name or the address to another owner ends it.
 
 Each host makes its own holds when the last claim to a name leaves its table, so a program's end needs no further
 message, and the programs of older releases are covered too.

@@ -1,16 +1,19 @@
 """Decides whether an ordinary user's claim to a virtual IP hides a real server, and words the warning.
 
 A virtual IP takes precedence over the outside, for the programs of all users. Such a claim is allowed, because a mock
-needs it, but root's switch reports it unless an [[owner]] entry has decided who may have the address.
+needs it, but root's switch reports it unless an [[owner]] entry has decided who may have the address. Every
+switch reports a hold (`model.holds`) that hides a real server, whoever has left it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
+from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, ip_address
 from typing import NamedTuple
 
 from appswitch.model.address import is_link_local, unpack
+from appswitch.model.holds import Hold
 from appswitch.model.identity import Claim
 from appswitch.model.policy.owners import Owners
 
@@ -37,6 +40,21 @@ def warning(claim: Claim, owners: Owners, outside: OutsideFacts, virtual_range: 
     return (
         f"a program of user {claim.uid}{where} has the address {unpack(claim.vip)}, which is {hidden}, so it gets what "
         "all users' programs send there: give it another --ip, or give the address an [[owner]] in the policy"
+    )
+
+
+def hold_warning(hold: Hold, outside: OutsideFacts, virtual_range: IPv4Network) -> str | None:
+    """Return a warning if a hold keeps connections from a real address. Unlike a program, a hold is in no `ps`."""
+    claim = hold.claim
+    if hold.address != claim.vip:  # the switch has assigned it
+        claim = replace(claim, vip=hold.address, derived=True)
+    if hold.yields_to_real_server or (hidden := _describe_hidden(claim, outside, virtual_range)) is None:
+        return None
+    address = unpack(hold.address)
+    where = f" on host {claim.host}" if claim.host else ""
+    return (
+        f"an ended program of user {claim.uid}{where} keeps the address {address} reserved, which is {hidden}, so "
+        f"connections to it are refused: if a real server has it, run `appswitch reservations release {address}`"
     )
 
 

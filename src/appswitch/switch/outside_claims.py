@@ -1,4 +1,4 @@
-"""Compares claims with the host's current routes and resolvers. model/outside_claims.py makes the decision.
+"""Compares claims and holds with the host's current routes and resolvers. model/outside_claims.py makes the decision.
 
 A warning changes no command's exit code. `status` and `doctor` also cover other hosts' programs.
 """
@@ -34,22 +34,38 @@ class OutsideClaims(NamedTuple):
         """Return a warning for each user and address. Only root's switch has any, because no other is shared."""
         if os.geteuid() != 0:
             return []
-        declared = [IPv4Network(text) for text in self.outside_addresses]
-        outside = outside_claims.OutsideFacts(self._resolvers(), declared, routes.network_of)
-        owners = table.policy.owners()
+        owners, outside = table.policy.owners(), self._facts()
         found = (outside_claims.warning(claim, owners, outside, self.network) for claim in claims)
         return sorted(set(filter(None, found)))
 
     def summary(self, table: Table) -> list[str]:
-        """Return the warnings for `status`. Other hosts' claims count too, because they apply on this host."""
-        warnings = self.warnings(table, table.all_claims())
-        if (more := len(warnings) - _MAX_WARNINGS_LISTED) > 0:
-            rest = f"users' programs have {more} more of this host's outside addresses: see `appswitch services`"
-            return [*warnings[:_MAX_WARNINGS_LISTED], rest]
-        return warnings
+        """Return the warnings for `status`. Other hosts' claims and holds count too, because they apply here."""
+        of_programs = self.warnings(table, table.all_claims())
+        return [
+            *_shorten(of_programs, "users' programs have", "services"),
+            *_shorten(self._hold_warnings(table), "ended programs reserve", "reservations"),
+        ]
+
+    def _hold_warnings(self, table: Table) -> list[str]:
+        if not (holds := [hold for hold in table.holds.all() if table.names_of(hold.address) is None]):
+            return []
+        outside = self._facts()
+        return sorted(set(filter(None, (outside_claims.hold_warning(hold, outside, self.network) for hold in holds))))
+
+    def _facts(self) -> outside_claims.OutsideFacts:
+        declared = [IPv4Network(text) for text in self.outside_addresses]
+        return outside_claims.OutsideFacts(self._resolvers(), declared, routes.network_of)
 
     def _resolvers(self) -> set[bytes]:
         servers = [resolv_conf.parse_server(text) for text in self.upstreams]
         for path in RESOLVER_FILES:
             servers += resolv_conf.parse(host_files.read(path).decode(errors="replace")).servers
         return {pack(address[0].partition("%")[0]) for _, address in servers}
+
+
+def _shorten(warnings: list[str], who_has: str, command: str) -> list[str]:
+    """Replace the warnings beyond the limit by one that counts them."""
+    if (more := len(warnings) - _MAX_WARNINGS_LISTED) <= 0:
+        return warnings
+    rest = f"{who_has} {more} more of this host's outside addresses: see `appswitch {command}`"
+    return [*warnings[:_MAX_WARNINGS_LISTED], rest]

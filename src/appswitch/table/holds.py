@@ -19,13 +19,14 @@ from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.holds import Hold, HoldRules
 from appswitch.model.identity import Claim
 from appswitch.model.instance_address import InstanceAddresses
+from appswitch.model.policy.owners import Owners
 from appswitch.model.virtual_ip import derived_vip
 from appswitch.table.claims import Claims
 from appswitch.table.cluster.records import Records
 from appswitch.table.cluster.trust import TrustTable
 from appswitch.table.codec import pack, unpack
 from appswitch.table.containers import engine_namespaces
-from appswitch.table.policy import PolicyTable
+from appswitch.table.policy import CAPABILITIES, USERS, PolicyTable
 from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: The kind of the records in which a host of a secure cluster reports a claim whose program was stopped on purpose.
@@ -135,6 +136,22 @@ class HoldTable:
         self._delete_all(selected)
         return len(selected)
 
+    def end_denied(self) -> None:
+        """Delete the holds whose name or address the policy reserves for another owner.
+
+        An absent host's users are unknown, so its holds stay if one of them might be the owner.
+        """
+        if not (owners := self._policy.owners()):
+            return
+        for_any_user = owners.for_any_user()
+
+        def is_denied(hold: Hold) -> bool:
+            host = hold.claim.host
+            is_absent = bool(host) and self._records.get(USERS, CAPABILITIES, host) is None
+            return self._is_denied(hold.claim, for_any_user if is_absent else owners)
+
+        self.end(is_denied)
+
     def expire(self, now: float) -> None:
         with self._storage.begin() as txn:
             expired = list(takewhile(lambda hold: hold.until <= now, self._each(_BY_TIME, txn)))
@@ -209,15 +226,15 @@ class HoldTable:
             return self._claims.names(claim.vip, txn) is not None
         return self._claims.vip_of(claim.name, txn) is not None
 
-    def _is_denied(self, claim: Claim) -> bool:
-        """Return whether the policy reserves the name or the address for another owner."""
-        if not (owners := self._policy.owners()):
+    def _is_denied(self, claim: Claim, owners: Owners) -> bool:
+        """Return whether the name or the address is reserved for another owner."""
+        if not owners:
             return False
         claimant = self._policy.claimant(claim.host, claim.uid)._replace(name=claim.name, address=claim.vip)
         return owners.refusal(claimant) is not None
 
     def _put(self, hold: Hold | None, txn: Any) -> None:
-        if hold is None or self._is_denied(hold.claim):
+        if hold is None or self._is_denied(hold.claim, self._policy.owners()):
             return
         id_ = _id(hold.claim.name, hold.claim.vip)
         if (replaced := self._get(id_, txn)) is not None:

@@ -1,8 +1,11 @@
 """The name of a program that has ended stays reserved on every host of its cluster."""
 
+import socket
+
 import pytest
 
 from support.constants import environment_with
+from support.policies import apply, owner
 from support.program import wait_until
 from support.released import Versions, use
 from system.names.ending import REFUSED, await_held, held, look_up
@@ -88,6 +91,34 @@ def test_a_secure_cluster_holds_real_names_and_addresses_unless_they_are_stopped
     folder.app("down")
     wait_until(lambda: look_up(caller, "shop.example") is None, admin.describe)
     await_held_on(lab)
+
+
+@pytest.mark.security
+def test_status_reports_a_hold_of_a_real_address_and_a_new_owner_ends_it(hosts, udp_on):
+    admin, member = lab = hosts(2)
+    using.secure(lab)
+    address = admin.neighbour(200)
+    member.namespace.ip(f"addr add {address}/32 dev lo")
+    caller = client(udp_on, admin)
+
+    def warnings(host):
+        return [text for text in host.ask("status")["warnings"] if f"reservations release {address}" in text]
+
+    with member.namespace.call(lambda: socket.create_server((address, 81))):
+        connect = f"outcome_of(lambda: call('{address}', 81).close())"
+        assert caller(connect) is None
+        mock = serve(udp_on, lab, member, "mock", ip=address)
+        assert not warnings(admin)
+        mock.close()
+        serve(udp_on, lab, member, "db", ip=REAL).close()
+        await_held_on(lab, "mock", "db")
+        assert caller(connect) == REFUSED
+        assert [len(warnings(host)) for host in lab] == [1, 1]
+        assert "on host h2" in warnings(admin)[0]
+
+        apply(admin, owner(f"ip = '{address}'", "host = 'h1'") + owner(f"ip = '{REAL}'", "host = 'h2'"))
+        assert caller(connect) is None
+    assert [(held(host), warnings(host)) for host in lab] == [({"db"}, [])] * 2
 
 
 @pytest.mark.security

@@ -24,8 +24,10 @@ from appswitch.table import codec
 from appswitch.table.cluster.record_index import INSTANCE
 from appswitch.table.held_names import held
 from appswitch.table.holds import STOPPED
+from appswitch.table.policy import CAPABILITIES, USERS
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
+from support.policies import enforce, owner
 
 NETWORK = IPv4Network(DEFAULT_RANGE)
 CLIENT = Identity(None, link_local(b"client"), (), 0, named=False)
@@ -158,3 +160,26 @@ def test_a_reservation_can_be_selected_by_its_name_or_address():
     assert all(is_target(target, "db", CHOSEN) for target in ("100.64.7.7", "db", "DB.appswitch."))
     assert not any(is_target(target, "db", CHOSEN) for target in ("100.64.7.8", "d", ""))
     assert not is_target("", "", CHOSEN)
+
+
+@pytest.mark.security
+@pytest.mark.parametrize(
+    ("by", "host", "users", "stays"),
+    [
+        ("user = 7", "", {}, True),
+        ("user = 8", "", {}, False),
+        ("user = 'ann'", "", {}, False),
+        ("user = 'ann'", "h2", {CAPABILITIES: [], "7": "ann"}, True),
+        ("user = 'ann'", "h2", {CAPABILITIES: []}, False),
+        ("user = 'ann'", "h2", {}, True),
+        ("user = 'ann', host = 'h3'", "h2", {}, False),
+    ],
+)
+def test_a_new_owner_ends_a_hold_unless_that_may_be_its_own(table, by, host, users, stays):
+    """A host without any record of its `users` is absent."""
+    table.records.apply(host, {(USERS, key): codec.pack(value) for key, value in users.items()})
+    run_to_end(table, claim_of("db", CHOSEN, uid=7, host=host))
+    run_to_end(table, claim_of("other", uid=7, host=host))
+    enforce(table, owner("ip = '100.64.7.7'", by))
+    table.holds.end_denied()
+    assert names(table) == ["db", "other"] if stays else names(table) == ["other"]

@@ -262,6 +262,7 @@ class Store:
         new_owners = Owners(document.owners, version.title, self.view.network)
         if not policy.put(version.title, document.compiled, document.default, document.default_line, new_owners):
             return
+        self.table.holds.end_denied()
         if had_owners or new_owners:
             changes.wait_until_handled(self.table.directory, changes.ACCESS, _WITHDRAWAL_TIMEOUT)
         compiled.wait(self.table.directory, self.table.version())  # for the BPF maps of `--generator kernel`
