@@ -54,6 +54,7 @@ memcached       memcached
 postgresql      -
 openssh-server  sshd
 openssh-client  ssh
+openvpn         openvpn
 caddy           caddy
 squid           squid
 vsftpd          vsftpd

@@ -53,6 +53,7 @@ PACKAGES = {
     "/usr/lib/cni/bridge": "containernetworking-plugins",
     "nft": "nftables",
     "iptables": "iptables",
+    "openvpn": "openvpn",
     "wg": "wireguard-tools",
     "wireguard-go": "wireguard-go",
     "ss": "iproute2",

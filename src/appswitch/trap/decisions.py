@@ -188,6 +188,10 @@ class Decisions:
     def keep_plan(self, program: TrappedProgram, destination: bytes, port: int, plan: EgressPlan) -> None:
         self._plans[program.number, destination, port] = plan
 
+    def forget_plans(self, program: TrappedProgram) -> None:
+        for key in [key for key in self._plans if key[0] == program.number]:
+            del self._plans[key]
+
     def trust_direct_path(self, program: TrappedProgram, port: int, decision: DirectFirst) -> Callable[[], object]:
         """Take the pod network out of a cached decision, which leaves a `Reach`. Returns a function that undoes it."""
         key = program.number, decision.destination, port

@@ -41,6 +41,7 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.trap.added_devices import AddedDevices
 from appswitch.trap.addresses.bound_ports import BoundClients
 from appswitch.trap.addresses.machine_ports import MachinePorts
 from appswitch.trap.addresses.peer_ports import PeerPorts
@@ -200,6 +201,7 @@ class Worker:
         routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all, settings.outside_addresses)
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
+        self.added_devices = AddedDevices(self.events, self.decisions, self.notices)
         self.blocked_hosts = BlockedHosts(self.table)  # the nodes that only the pod network reaches
         #: The extensions' `is_program_listener`.
         self.listener_checks: list[Callable[[int], bool]] = []
@@ -312,6 +314,7 @@ class Worker:
         self.port_claims.forget_program(program)
         self.ring_creators.pop(program.number, None)  # timers end those that remain
         self.udp_ports.forget_program(program)
+        self.added_devices.detach(program)
         identity = program.identity
         if not any(other.identity.vip == identity.vip for other in self.programs.values()):
             self.source_ports.forget(identity.source4)

@@ -35,6 +35,7 @@ from appswitch.linux.network.netlink import (
 _RTMGRP_LINK = 1
 _IFINFOMSG = struct.Struct("=4xiII")  # index, flags, and the mask of the flags to change
 _IFADDRMSG = struct.Struct("=B3xi")  # family, index
+_RTM_DELLINK = 17
 _RTM_NEWADDR = 20
 _IFF_UP, _IFF_LOWER_UP = 0x1, 0x10000
 _IFLA_MASTER = 10
@@ -108,9 +109,23 @@ def watch() -> socket.socket:
     return sock
 
 
+def report_all(sock: socket.socket) -> None:
+    """Have the kernel report each device on a socket of `watch`, as if it had changed."""
+    sock.send(netlink.datagram([(RTM_GETLINK, frames.DUMP, bytes(_IFINFOMSG.size))]))
+
+
 def changes(fd: int) -> list[tuple[int, bool]] | None:
     """Return the index of each device that has changed, and whether it was up. None means that some were lost."""
-    found: list[tuple[int, bool]] = []
+    devices = reported_states(fd)
+    return None if devices is None else [(device.ifindex, device.is_up) for device in devices]
+
+
+def reported_states(fd: int) -> list[DeviceState] | None:
+    """Return the states that wait on a socket of `watch`, in order, or None if some were lost.
+
+    The kernel sets a device down before it removes it.
+    """
+    found: list[DeviceState] = []
     is_complete = True
     while True:
         try:
@@ -120,9 +135,7 @@ def changes(fd: int) -> list[tuple[int, bool]] | None:
                 return found if is_complete else None
             is_complete = False
             continue
-        for _, _, body in frames.messages(data):
-            index, flags, _ = _IFINFOMSG.unpack_from(body)
-            found.append((index, bool(flags & _IFF_UP)))
+        found += (_parse(body) for kind, _, body in frames.messages(data) if kind in (RTM_NEWLINK, _RTM_DELLINK))
 
 
 def set_down(device: DeviceState) -> None:

@@ -143,6 +143,8 @@ def _start(connect: Connect, address: bytes, port: int, decision: Decision) -> i
     connect.worker.flows.audit_decision(decision, connect.program.number, (address, port))
     if connect.delay_rule:
         decision = with_rule(decision, connect.delay_rule)
+    if isinstance(decision, GoOutside):
+        connect.worker.added_devices.on_outside_connect(connect.program, address)
     match decision:
         case Reach():
             return _to_service(connect, address, port, decision)

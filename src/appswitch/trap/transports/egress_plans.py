@@ -38,7 +38,7 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
         return decision
 
     decision = decide(destination, port)
-    if decisions.may_meet_fault(program, destination, port):
+    if decisions.may_meet_fault(program, destination, port) or worker.added_devices.is_warning_due(program):
         return None
     if isinstance(decision, Translate) and decision.by_kube_proxy:
         decision = next(cluster_ip.choices(decision, (destination, port), 0, decide)).decision
