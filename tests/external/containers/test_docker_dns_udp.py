@@ -15,12 +15,13 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.hosts import Hosts
 from support.modes import Person
+from support.policies import owner, rule
 from support.program import wait_until
 
 pytestmark = pytest.mark.slow
 
 CLIENT, RUNC, DB, DB2, API, LEFT, RIGHT = (f"10.91.0.{number}" for number in range(10, 17))
-GATEWAY, BLOG_DB = "10.91.0.1", "10.92.0.12"
+GATEWAY, BLOG_DB, POSER = "10.91.0.1", "10.92.0.12", "10.91.0.40"
 PROBE = Path(__file__).parent / "src/probe.py"
 GROUP = "-l appswitch.tag.group=1"
 
@@ -291,3 +292,48 @@ def test_ping_follows_the_policy_for_connections(docker: Machine) -> None:
     finally:
         docker.sh("appswitch policy apply none.toml")
     assert f"{GATEWAY} ping" in " ".join(docker.sh("appswitch denials").split())
+
+
+@pytest.mark.security
+def test_rules_that_together_deny_every_connection_deny_a_containers_ping(docker: Machine) -> None:
+    def results_if_denied(*selectors: str) -> list[str]:
+        servers = [f"{server}, {selector}" for server in ("name = 'api'", "outside = true") for selector in selectors]
+        (docker.folder / "deny.toml").write_text("".join(rule("deny", "name = 'client'", each) for each in servers))
+        docker.sh("appswitch policy apply deny.toml")
+        return probe(docker, "client", f"ping {API}", f"ping {GATEWAY}", f"ping {vip(docker, 'api.shop')}")
+
+    (docker.folder / "none.toml").write_text('default = "group"\n')
+    try:
+        assert results_if_denied("protocol = 'tcp'") == [API, GATEWAY, vip(docker, "api.shop")]
+        assert results_if_denied("protocol = 'tcp'", "protocol = 'udp'") == ["EHOSTUNREACH"] * 3
+        assert results_if_denied("port = '1-65535'") == ["EHOSTUNREACH"] * 3
+    finally:
+        docker.sh("appswitch policy apply none.toml")
+
+
+@pytest.mark.security
+def test_a_name_below_our_domain_leads_to_its_owner_despite_a_neighbours_alias(docker: Machine) -> None:
+    """Owners do not cover the names that only the engine's DNS server knows, so the manual gives this remedy."""
+    (docker.folder / "owner.toml").write_text(owner("name = ['vault', 'safe']", "user = 'nobody'"))
+    (docker.folder / "none.toml").write_text('default = "group"\n')
+    docker.sh("appswitch policy apply owner.toml")
+    try:
+        docker.sh(f"{RUN} -d --name poser --hostname vault --network shop --network-alias safe --ip {POSER} {BOX}")
+        asked = (f"dig {name}{domain}" for domain in ("", ".appswitch") for name in ("vault", "safe"))
+        assert probe(docker, "client", *asked) == [POSER, POSER, "unknown", "unknown"]
+    finally:
+        docker.sh("docker rm -f poser; appswitch policy apply none.toml")
+
+
+@pytest.mark.security
+def test_a_container_with_its_own_device_is_warned(docker: Machine) -> None:
+    options = "-d --name tunnelled --network shop -l appswitch.name=tunnelled --cap-add NET_ADMIN"
+    connect = f"docker exec tunnelled nc -w 1 {GATEWAY} 9 2>&1 || true"
+    docker.sh(f"{RUN} {options} {BOX}")
+    try:
+        assert "network device" not in docker.sh(connect)
+        inside = f"nsenter --net=/proc/{docker.sh('docker inspect -f {{.State.Pid}} tunnelled')}/ns/net"
+        docker.sh(f"{inside} ip tuntap add vpn0 mode tun; {inside} ip link set vpn0 up")
+        assert "network device 'vpn0'" in docker.sh(connect)
+    finally:
+        docker.sh("docker rm -f tunnelled")

@@ -22,7 +22,7 @@ from appswitch.model.service import ICMP, TCP, UDP, Service
 Port = tuple[int, int]
 NO_PORT = 0, ICMP
 #: Rules with ports or protocols can together deny every connection. If one of these is allowed, they do not.
-_SAMPLE_PORTS = (1, TCP), (65535, TCP), (1, UDP), (65535, UDP)
+SAMPLE_PORTS = (1, TCP), (65535, TCP), (1, UDP), (65535, UDP)
 SERVERS_POLICY = "the policy of the server's host"
 
 
@@ -49,9 +49,9 @@ class MayPing(NamedTuple):
 def deciding_port(is_allowed: Callable[[Port], bool], served: Iterable[Port] = ()) -> Port:
     """Return the port whose verdict is that of a ping to a destination with these `served` ports."""
     is_open = is_allowed(NO_PORT)
-    if is_open and any(map(is_allowed, _SAMPLE_PORTS)):
+    if is_open and any(map(is_allowed, SAMPLE_PORTS)):
         return NO_PORT
-    return next(filter(is_allowed, served), _SAMPLE_PORTS[0] if is_open else NO_PORT)
+    return next(filter(is_allowed, served), SAMPLE_PORTS[0] if is_open else NO_PORT)
 
 
 def served_ports(rows: Iterable[Service]) -> list[Port]:

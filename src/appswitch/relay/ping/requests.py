@@ -121,8 +121,15 @@ class Pings:
         def is_allowed(port: Port) -> bool:
             return not isinstance(decide(port), Deny)
 
-        # As under runc, a container's ping depends on no rule that has a port or a protocol.
-        if caller.container is not None and not isinstance(decision := decide(ping.NO_PORT), Deny):
+        def is_denied_by_rule(port: Port) -> bool:
+            return isinstance(denial := decide(port), Deny) and bool(denial.line)
+
+        # As under runc, closed ports do not stop a container's ping. Rules that together deny every connection do.
+        if (
+            caller.container is not None
+            and not isinstance(decision := decide(ping.NO_PORT), Deny)
+            and not all(map(is_denied_by_rule, ping.SAMPLE_PORTS))
+        ):
             return decision
         served: Iterable[Port] = ()
         if (target := to.target) is not None:
