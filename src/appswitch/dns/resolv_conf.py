@@ -22,7 +22,7 @@ HOST_PATH = "/etc/resolv.conf"
 #: systemd-resolved names its own DNS server and its search domains here.
 RESOLVED_PATH = "/run/systemd/resolve/stub-resolv.conf"
 #: This file has the servers that systemd-resolved asks.
-_RESOLVED_UPSTREAMS_PATH = "/run/systemd/resolve/resolv.conf"
+RESOLVED_UPSTREAMS_PATH = "/run/systemd/resolve/resolv.conf"
 #: systemd-resolved's own address as in resolv.conf, and with its port as in /proc/net/udp.
 _RESOLVED_ADDRESS, _RESOLVED_SOCKET = b"127.0.0.53", b": 3500007F:0035 "
 #: Seconds for which the choice between the two files is kept.
@@ -188,11 +188,14 @@ class HostResolverAddresses:
 
     def __init__(self, upstreams: Sequence[str], path: str = HOST_PATH) -> None:
         self._upstreams = [parse_server(text) for text in upstreams]
-        self._files = ResolvConfWatcher(path), ResolvConfWatcher(_RESOLVED_UPSTREAMS_PATH)
+        self._files = ResolvConfWatcher(path), ResolvConfWatcher(RESOLVED_UPSTREAMS_PATH)
 
     def __contains__(self, address: object) -> bool:
+        return address in self.current()
+
+    def current(self) -> set[bytes]:
         servers = [*self._upstreams, *(server for file in self._files for server in file.current().servers)]
-        return any(pack(host.partition("%")[0]) == address for _, (host, *_) in servers)
+        return {pack(host.partition("%")[0]) for _, (host, *_) in servers}
 
 
 def overwrite(path: str, text: str) -> None:

@@ -11,15 +11,13 @@ from ipaddress import IPv4Network
 from typing import NamedTuple
 
 from appswitch.dns import resolv_conf
-from appswitch.launch import host_files
 from appswitch.linux.network import routes
 from appswitch.model import outside_claims
-from appswitch.model.address import pack
 from appswitch.model.identity import Claim
 from appswitch.table.store import Table
 
 #: The second file has the servers that systemd-resolved asks, for which the first names only a loopback address.
-RESOLVER_FILES = (resolv_conf.HOST_PATH, "/run/systemd/resolve/resolv.conf")
+RESOLVER_FILES = (resolv_conf.HOST_PATH, resolv_conf.RESOLVED_UPSTREAMS_PATH)
 _MAX_WARNINGS_LISTED = 10
 
 
@@ -54,13 +52,8 @@ class OutsideClaims(NamedTuple):
 
     def _facts(self) -> outside_claims.OutsideFacts:
         declared = [IPv4Network(text) for text in self.outside_addresses]
-        return outside_claims.OutsideFacts(self._resolvers(), declared, routes.network_of)
-
-    def _resolvers(self) -> set[bytes]:
-        servers = [resolv_conf.parse_server(text) for text in self.upstreams]
-        for path in RESOLVER_FILES:
-            servers += resolv_conf.parse(host_files.read(path).decode(errors="replace")).servers
-        return {pack(address[0].partition("%")[0]) for _, address in servers}
+        resolvers = resolv_conf.HostResolverAddresses(self.upstreams).current()
+        return outside_claims.OutsideFacts(resolvers, declared, routes.network_of)
 
 
 def _shorten(warnings: list[str], who_has: str, command: str) -> list[str]:

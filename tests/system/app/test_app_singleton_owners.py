@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import AssignSingletons, GetPartHosts
+from appswitch.control.requests import AssignSingletons, CheckPartClaims, GetPartHosts
 from appswitch.model.apps.singletons import ASSIGNMENTS_RECORD
 from appswitch.table.store import Table
 from support import released
@@ -58,6 +58,11 @@ def test_force_is_refused_before_it_changes_anything(hosts, folder_on):
     with pytest.raises(SwitchError, match="may not claim the name 'shop'"):  # a command up to 0.8.0 sends only this
         lab[1].request(AssignSingletons(labels=["shop/db"]))
     assert holder(lab[1]) == "a"
+
+    apply(lab[0], owner("name = '*.shop'", "host = 'a'"))  # this covers the URL of the name my-shop
+    lab[1].request(CheckPartClaims(name="my-shop"))
+    with pytest.raises(SwitchError, match="may not claim the URL"):
+        lab[1].request(CheckPartClaims(name="my-shop", has_url=True))
 
     apply(lab[0], ONLY_A + owner("name = 'shop'", "host = 'b'"))
     b.app(*export)

@@ -86,12 +86,12 @@ class PartHosts:
     def check_claims(self, client: ControlClient, request: CheckPartClaims) -> None:
         """Refuse the request if the policy's owners would refuse the part's start."""
         uid = request.user if client.uid == 0 and request.user is not None else client.uid
-        spec = {"name": request.name, "ip": request.ip, "hostname": request.hostname, "tags": request.tags}
+        spec = {"name": request.name, "ip": request.ip, "hostname": request.hostname, "tags": [*request.tags]}
         with self._table() as table:
             owners.check_request(table, program_request.check_request(spec), uid)
             if request.has_url:
                 owners.check_url(table, request.name, uid)
-        self._context.control.reply(client, {"ok": True})
+        self._context.control.reply(client, {"ok": True, "result": None})
 
     def assign(self, client: ControlClient, request: AssignSingletons) -> None:
         """Give the caller's singletons to this host, or release those that it has. A refusal changes none of them."""
