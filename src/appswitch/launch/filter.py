@@ -55,6 +55,7 @@ GET_SOCKET = (
     sockopt.SO_INQ,
     sockopt.SO_RIGHTS_NOTRUNC,
     *sockopt.SO_TIMESTAMPS,
+    sockopt.SO_ACCEPTCONN,  # a Unix listener cannot stop listening
     sockopt.SO_RCVTIMEO_NEW,
     sockopt.SO_RCVTIMEO,  # the switch sets its own timeout on a listener
     sockopt.SO_REUSEADDR,  # the switch sets it on connections, so that their ports can be bound again

@@ -182,6 +182,14 @@ class Receiver:
             if end != fd:
                 os.close(fd)
 
+    def reset(self, fd: int) -> None:
+        """Close the carrier `fd`, and reset the connection that it brings. A Unix pair's unread marker does that."""
+        with suppress(OSError):  # its message is late, so the sender finds the carrier closed
+            if self._peers.is_ours(view(fd)) and (received := _read_addresses(view(fd))) and received[1] >= 0:
+                with socket.socket(fileno=received[1]) as end:
+                    end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
+        os.close(fd)
+
     def apply_reset(self, end: int) -> int:
         """Return the end, or its replacement, of a connection whose client has set SO_LINGER {1, 0} before accept()."""
         if (replacement := unix_reset.apply_request(end, self._buffers.apply)) != end:

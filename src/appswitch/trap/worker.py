@@ -219,6 +219,7 @@ class Worker:
         self.receiver = handoff.Receiver(
             self.peers, self.buffers, self.counters, partial(reactions.on_late_addresses, self)
         )
+        self.listeners.shutdowns.reset_carrier = self.receiver.reset
         self._failed_at: dict[str, float] = {}  # when each kind of persistent failure last occurred
 
     def set_worker_count(self, workers: int) -> None:

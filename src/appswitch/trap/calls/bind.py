@@ -48,7 +48,7 @@ from appswitch.model.service import UDP
 from appswitch.model.serving.port_conflicts import PortBinding
 from appswitch.trap.addresses import bound_ports, own_addresses, port_range
 from appswitch.trap.addresses.port_claims import binding_for
-from appswitch.trap.calls import host_loopback, landlock, restarts
+from appswitch.trap.calls import host_loopback, landlock, restarts, stopped_listeners
 from appswitch.trap.inspection.namespaces import is_nested, is_of_host
 from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -68,6 +68,9 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 _bind_udp(worker, program, call, sock)
             elif family == AF_INET6 and sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_ICMPV6:
                 _bind_icmpv6(program, call, sock)
+            elif (stopped := stopped_listeners.own_stopped(worker, sock)) and stopped.has_chosen_port:
+                stopped_listeners.restore_socket(worker, program, call, sock, stopped)
+                bind(worker, program, call)
             elif family == AF_UNIX and (apparent_family := _apparent_family(worker, program, sock)):
                 _refuse(program, call, apparent_family)
             else:

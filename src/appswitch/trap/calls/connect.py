@@ -12,14 +12,17 @@ import socket
 from socket import AF_INET, AF_INET6, AF_UNIX, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import ANY, is_link_local6, is_v4
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.trap import memory
 from appswitch.trap.addresses import link_local
-from appswitch.trap.calls import host_route, landlock, reconnect, wait_for
+from appswitch.trap.calls import host_route, landlock, reconnect, stopped_listeners, wait_for
 from appswitch.trap.calls.dispatch import dispatch
+from appswitch.trap.calls.listen import adopt
 from appswitch.trap.program import Failure, TrappedProgram, as_int
+from appswitch.trap.sockets import Listener
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Handler, Worker
 
@@ -44,10 +47,12 @@ def connect_to(
     """Connect the call's socket to the sockaddr `raw`. `retry` repeats a call that waited since `started_at`."""
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
         attempt.started_at = started_at or attempt.started_at
-        if not attempt.examine():
-            _connect_non_tcp(attempt, raw)  # or a listener
-            return
-        if not reconnect.answer(attempt, is_connect=_validate_address(raw)):
+        is_tcp = attempt.examine()
+        if (replacement := worker.listeners.replacement_for(attempt.cookie)) and not _validate_address(raw):
+            _stop_replacement(attempt, replacement)
+        elif not is_tcp:
+            _connect_non_tcp(attempt, raw, retry)  # or a listener
+        elif not reconnect.answer(attempt, is_connect=_validate_address(raw)):
             _start(attempt, raw or b"", retry)
 
 
@@ -80,10 +85,35 @@ def _read_scope(attempt: Attempt, destination: bytes, raw: bytes) -> None:
         raise Failure(errno.EINVAL)
 
 
-def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
-    if attempt.worker.listeners.of(attempt.cookie, attempt.sock) is not None:
-        _validate_address(raw)  # an invalid address is reported first
+def _stop_replacement(attempt: Attempt, listener: Listener) -> None:
+    """Stop the listener by which another process has replaced the caller's socket."""
+    unix_listener = adopt(attempt.worker, attempt.program, attempt.call, attempt.sock, listener)
+    try:
+        stopped_listeners.stop(attempt.worker, listener, unix_listener)
+    finally:
+        release(unix_listener)
+    attempt.program.reply(attempt.call)
+
+
+def _connect_listener(attempt: Attempt, listener: Listener, raw: bytes | None, retry: Handler) -> None:
+    """Stop a listener for AF_UNSPEC. Only one that has stopped can be connected."""
+    worker, program, call = attempt.worker, attempt.program, attempt.call
+    if not _validate_address(raw):  # an invalid address is reported first
+        stopped_listeners.stop(worker, listener, attempt.sock)
+        program.reply(call)
+    elif stopped_listeners.own_stopped(worker, attempt.sock) is None:
         raise Failure(errno.EISCONN)
+    elif not stopped_listeners.can_be_connected():
+        raise Failure(errno.EINVAL)
+    else:
+        stopped_listeners.restore_socket(worker, program, call, attempt.sock, listener)
+        connect_to(worker, program, call, raw, retry, attempt.started_at)
+
+
+def _connect_non_tcp(attempt: Attempt, raw: bytes | None, retry: Handler) -> None:
+    if (listener := attempt.worker.listeners.of(attempt.cookie, attempt.sock)) is not None:
+        _connect_listener(attempt, listener, raw, retry)
+        return
     path = (raw or b"")[2:].partition(b"\0")[0]
     is_hidden = is_hidden_socket(path, attempt.program.options.enforces_allow_list)
     if is_hidden and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:

@@ -28,9 +28,9 @@ from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import Service, listener_path
-from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap.addresses.port_claims import binding_for
+from appswitch.trap.calls import stopped_listeners
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.inspection import socket_holders
 from appswitch.trap.inspection.namespaces import is_of_host
@@ -74,15 +74,20 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 worker.listeners.drop(replacement)
                 _create_listener(worker, program, call, sock, sock, family, backlog)
                 return
-            unix_listener.listen(backlog)
-            release(unix_listener)
+            try:
+                if (stopped := stopped_listeners.own_stopped(worker, unix_listener)) is not None:
+                    _listen_again(worker, program, call, unix_listener, stopped, backlog)
+                    return
+                unix_listener.listen(backlog)
+            finally:
+                release(unix_listener)
             _reply_when_listening(worker, program, call, replacement)
             return
         elif not is_inet or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
-            existing = worker.listeners.get(cookie)
-            if existing and existing.native >= 0 and handoff.poll_now(sock.fileno()) & handoff.SHUTDOWN_EVENTS:
-                _listen_again(worker, program, call, sock, existing, backlog)
+            if (stopped := stopped_listeners.own_stopped(worker, sock)) is not None:
+                _listen_again(worker, program, call, sock, stopped, backlog)
                 return
+            existing = worker.listeners.get(cookie)
             # The kernel must not continue the call, because the descriptor could be swapped for a host's socket.
             if family == socket.AF_UNIX and existing is None and os.geteuid() == 0:
                 _listen_as_caller(program, call, sock, backlog)
@@ -115,20 +120,15 @@ def _listen_again(
     worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, existing: Listener, backlog: int
 ) -> None:
     """Replace a shut-down listener with a new one. TCP can listen again after shutdown(), but a Unix socket cannot."""
-    worker.listeners.shared.attach_original(existing)
-    native = view(os.dup(existing.native))
+    stopped_listeners.stop(worker, existing, held)
+    native = stopped_listeners.next_socket(worker, program, existing)
     try:
-        options, inherited = existing.options, existing.inherited
-        for level, name, value in inherited:  # the new Unix listener gets these from the native socket
-            if _try_set(native, level, name, value):
-                program.touch(cookie_of(native), level, name)
         worker.listeners.drop(existing)
+        stopped_listeners.pass_options(program, existing, native)
         _create_listener(worker, program, call, native, held, existing.family, backlog)
         if (successor := worker.listeners.replacement_for(cookie_of(native))) is not None:
             worker.listeners.mark_replacement(successor, existing.cookie)
-            successor.options, successor.inherited = options, inherited
             listener_options.persist(successor)
-            worker.listeners.republish_window(program, successor.cookie, options)
     finally:
         release(native)
 
@@ -181,6 +181,7 @@ def _replace_by_listener(
         listener = new_listener(row, sock, family)
         listener.holder = program.group(call.tid), number
         listener.options, listener.inherited = options, inherited
+        listener.has_chosen_port = worker.pending_binds.recent_ports.get((row.vip, port)) == listener.native_cookie
         try:
             inode = os.fstat(held.fileno()).st_ino
             other_holder = None if is_single else _other_holder(program, call, held, inode)
@@ -189,6 +190,7 @@ def _replace_by_listener(
             publish(worker, listener)
             is_urgent = program.options.forward or _is_visible(worker, listener)
             worker.listeners.watch_for_close(listener, unix_listener.fileno(), is_urgent=is_urgent)
+            worker.listeners.shutdowns.add(program, listener, unix_listener.fileno())
             try:
                 program.exchange(call, number, held.fileno(), unix_listener.fileno(), is_single=is_single)
             except (FileNotFoundError, ProcessLookupError):  # after a signal, the restarted call adopts the listener

@@ -19,6 +19,7 @@ from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
 from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.states import UP
 from appswitch.peer import handoff
 from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import (
@@ -31,12 +32,13 @@ from appswitch.table.connections.ends import (
     SocketRecord,
 )
 from appswitch.trap.addresses.link_local import encode_name
-from appswitch.trap.calls import dont_fragment, restarts
+from appswitch.trap.calls import dont_fragment, restarts, stopped_listeners
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.linger import set_linger
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank
 from appswitch.trap.listeners import listener_options
+from appswitch.trap.listeners.listeners import is_replacement
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.signals.interruptions import TakenError
@@ -52,7 +54,7 @@ _RCVTIMEO = ((SOL_SOCKET, SO_RCVTIMEO), (SOL_SOCKET, sockopt.SO_RCVTIMEO_NEW))
 _PEERNAME, _BUF_LOCK = (SOL_SOCKET, sockopt.SO_PEERNAME), (SOL_SOCKET, sockopt.SO_BUF_LOCK)
 _LINGER = (SOL_SOCKET, socket.SO_LINGER)
 _ERROR, _DOMAIN = (SOL_SOCKET, sockopt.SO_ERROR), (SOL_SOCKET, SO_DOMAIN)
-_REUSEADDR = (SOL_SOCKET, sockopt.SO_REUSEADDR)
+_REUSEADDR, _ACCEPTCONN = (SOL_SOCKET, sockopt.SO_REUSEADDR), (SOL_SOCKET, sockopt.SO_ACCEPTCONN)
 _NODELAY, _INFO = (IPPROTO_TCP, socket.TCP_NODELAY), (IPPROTO_TCP, socket.TCP_INFO)
 _TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
 _FASTOPEN_CONNECT = (IPPROTO_TCP, sockopt.TCP_FASTOPEN_CONNECT)
@@ -186,6 +188,9 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _REUSEADDR:
         _reuses_address(worker, program, call)
         return
+    if (level, name) == _ACCEPTCONN:
+        _accepts_connections(worker, program, call)
+        return
     if (level, name) == _FASTOPEN_CONNECT and _has_set_fast_open(program, call):
         _answer_int(program, call, 1)
         return
@@ -309,6 +314,17 @@ def _reuses_address(worker: Worker, program: TrappedProgram, call: Call) -> None
         _answer_int(program, call, 0)
     else:
         program.proceed(call)
+
+
+def _accepts_connections(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Answer SO_ACCEPTCONN, with the kernel's value unless the socket is a listener of the switch, or was one."""
+    with program.socket_of(call) as sock:
+        if (replacement := worker.listeners.replacement_for(cookie_of(sock))) is not None:
+            _answer_int(program, call, replacement.row.state == UP)
+        elif is_replacement(sock) and not program.owns(sock):
+            _answer_int(program, call, not stopped_listeners.is_stopped(sock))
+        else:
+            program.proceed(call)
 
 
 def _answer_int(program: TrappedProgram, call: Call, number: int) -> None:

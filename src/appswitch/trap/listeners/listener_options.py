@@ -72,7 +72,8 @@ def persist(listener: Listener) -> None:
     if listener.native < 0:
         return
     options, path = list(listener.options.items()), _state_path(listener.cookie)
-    state = encode_service(listener.row), options, listener.inherited, listener.holder, listener.replaced_cookie
+    state = [encode_service(listener.row), options, listener.inherited, listener.holder, listener.replaced_cookie]
+    state += [listener.has_chosen_port, None if listener.name[0] == listener.row.bound else listener.name[0]]
     try:
         with open(f"{path}.new", "wb") as file:
             file.write(msgpack.packb(state))
@@ -108,7 +109,9 @@ def recover(listener: Listener) -> None:
     if listener.native < 0:
         return
     if state := _read_state(listener.cookie):
-        _, items, inherited, holder, listener.replaced_cookie, *_ = state
+        _, items, inherited, holder, listener.replaced_cookie, *added = state
+        listener.has_chosen_port, address = added[:2] or (False, None)  # releases up to 0.8.0 write neither
+        listener.name = address or listener.name[0], listener.name[1]
         listener.holder = listener.holder if listener.holder[0] else holder
         options, listener.inherited = dict(items), list(inherited)
     else:

@@ -22,6 +22,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import cache, partial
 from itertools import islice
 from typing import Final
 
@@ -32,7 +33,7 @@ from appswitch.linux.sockets import sock_diag, wrapped
 from appswitch.linux.sockets.view import View, view
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
-from appswitch.model.service import TCP, Service, instance_number, listener_path, program_of
+from appswitch.model.service import KERNEL_LISTENER, TCP, Service, instance_number, listener_path, program_of
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.codec import service_key
@@ -46,6 +47,7 @@ from appswitch.trap.inbound.real_port import RealPorts
 from appswitch.trap.inspection.close_watch import CloseWatch
 from appswitch.trap.listeners import listener_options, orphans, shared_listeners, visible_listeners
 from appswitch.trap.listeners.accepting import BlockedAccepts
+from appswitch.trap.listeners.shutdown_watch import ShutdownWatch
 from appswitch.trap.listeners.user_counts import UserCounts
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import Listener, release_port
@@ -114,6 +116,7 @@ class Listeners:
         self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store)
         self.changed = changed
         self._closes = CloseWatch(events, self._on_close)
+        self.shutdowns: Final = ShutdownWatch(events, diag, self._on_shutdown)
         #: Called in each sweep, which is shortly after calls that may have made connections.
         self.on_sweep: list[Callable[[], object]] = []
         #: Whether sweeps continue without trapped calls, because a component needs to notice each close promptly.
@@ -262,6 +265,13 @@ class Listeners:
         if (listener := self._by_cookie.get(cookie)) is not None:
             self.drop(listener)
 
+    def _on_shutdown(self, *listeners: Listener) -> None:
+        """Withdraw listeners that were shut down, and reset their queues. Their programs may listen() again."""
+        stopped = [listener for listener in listeners if listener.row.state == UP]
+        self.withdraw(*stopped)
+        for listener in stopped:
+            self.shutdowns.find_and_reset(listener)
+
     def _drop_if_closed(self, listener: Listener) -> None:
         self.accepting.has_waiters(listener)  # a cancelled accept() must not keep it open
         if not self._still_open([listener]):
@@ -286,6 +296,7 @@ class Listeners:
         `stored` has the descriptors that the supervisor held. This worker now owns them.
         """
         live = self.live()
+        inodes = cache(partial(sock_diag.unix_listener_inodes, self._diag))
         for row in self._table.services(program.number, TCP):
             is_own = program_of(row.instance) == program.number or key_of(row.cookie) in stored
             if not (row.cookie == passed if passed else is_own):
@@ -307,6 +318,8 @@ class Listeners:
                 self._recover_options(listener)
                 self.reserved_ports.move_into(program, listener)
                 self.real_ports.resume(listener)
+                if row.transport != KERNEL_LISTENER and row.cookie in inodes():
+                    self.shutdowns.recover(program, listener, inodes()[row.cookie])
         self._recover_shut_down(stored, live)
         for cookie, fd in shared_listeners.take_stored(stored).items():
             self.shared.recover(program, cookie, self.get(cookie), fd)
@@ -392,7 +405,7 @@ class Listeners:
             if listener.cookie not in self._guests:
                 self.accepting.fail_all(listener)
                 self._unwatch(listener)
-        self._withdraw(*removed)
+        self.withdraw(*removed)
         for listener in removed:
             if listener.native >= 0:
                 release_port(listener.native)
@@ -403,6 +416,7 @@ class Listeners:
 
     def _unregister(self, listener: Listener) -> None:
         self.shared.release(listener)
+        self.shutdowns.remove(listener)
         self._count_by_user[listener.row.uid] -= 1
         ports, port = self._by_port[listener.program], listener.name[1]
         del ports[port][listener.cookie]
@@ -441,7 +455,7 @@ class Listeners:
             self._events.call_later(0, self._events.owned_by(NOBODY, self._drop_batch))
         self.drop(*batch)
 
-    def _withdraw(self, *listeners: Listener) -> None:
+    def withdraw(self, *listeners: Listener) -> None:
         """Make listeners unreachable, by removing their rows, files and real ports."""
         up = [listener for listener in listeners if listener.row.state == UP]
         try:
@@ -464,7 +478,7 @@ class Listeners:
         if (listener := self._by_cookie.get(row.cookie)) is None:
             self._table.delete_services([row])
         elif self._still_open([listener]):
-            self._withdraw(listener)  # it was shut down, but the program still has it and may listen() again
+            self._on_shutdown(listener)
         else:
             self.drop(listener)
 
@@ -535,6 +549,6 @@ class Listeners:
             self._unwatch(guest)
         closed = [listener for cookie, listener in self._by_cookie.items() if cookie not in live]
         shut_down = [listener for cookie, listener in self._by_cookie.items() if live.get(cookie) is False]
-        self._withdraw(*shut_down)
+        self._on_shutdown(*shut_down)
         self._drop_in_batches(closed)
         self._sweep_threshold = 2 * (len(self._by_cookie) - len(self._closed)) + _SWEEP_THRESHOLD

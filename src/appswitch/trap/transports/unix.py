@@ -11,8 +11,8 @@ behaviour in brackets:
 - After a reset, or after both sides have ended, getpeername() and shutdown() succeed [ENOTCONN], and bind() fails
   [succeeds]. After a reset, setting IPV6_V6ONLY gives EINVAL [0].
 - After connect(AF_UNSPEC), the second read gives EOF [ENOTCONN], and an accepted socket's non-blocking connect() to a
-  closed port fails at once [EINPROGRESS]. On a listener it gives EISCONN [it stops listening]. The peer's reset waits
-  until other processes have closed the socket too. It gets a clean end if a blocked thread cannot be interrupted.
+  closed port fails at once [EINPROGRESS]. The peer's reset waits until other processes have closed the socket too. It
+  gets a clean end if a blocked thread cannot be interrupted.
 - With a connect() in progress, another one gives 0 after shutdown() [EISCONN] and after a reset [ECONNABORTED].
 - A shutdown() that failed before the connection has no effect [it applies to the next one].
 - A send after the peer's shutdown(SHUT_RD) gives EPIPE [succeeds].
@@ -24,10 +24,10 @@ behaviour in brackets:
 - An epoll registration is lost if the process passed the epoll on and closed it before its first connect().
 
 A listener is a Unix socket under every transport. recv() and send() on it give EINVAL and ENOTCONN [ENOTCONN and
-EPIPE]. Before Linux 6.9 it answers SO_PEEK_OFF. After shutdown() it polls as POLLIN|POLLRDHUP [POLLOUT|POLLHUP], and
-cannot be bound or connected. If a parent binds and its child listens, the parent's poll sees arrivals 50 ms late until
-its first accept() or listen(). Accepted sockets do not inherit TCP_INQ, and IPV6_V6ONLY may differ. After a refused
-connect() or connect(AF_UNSPEC), getsockname() may give another address or port than natively.
+EPIPE]. Once it has stopped, FIONREAD gives EINVAL [0], and shutdown() succeeds [ENOTCONN]. If it is then bound or
+connected, other processes keep the stopped listener. If a parent binds and its child listens, the parent's poll sees
+arrivals 50 ms late until its first accept() or listen(). After a refused connect() or connect(AF_UNSPEC), getsockname()
+may give another address or port than natively.
 
 Some socket options and calls differ on a Unix pair as well:
 

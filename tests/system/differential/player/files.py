@@ -85,6 +85,11 @@ class File:
         if peer is not None and "w" in directions and not peer.ended:
             peer.ended = peer.news = True
 
+    def stop_listening(self) -> None:
+        """The listener has stopped, which resets its queue. It may get another port when it listens again."""
+        self.closed()
+        self.state, self.port = "shut", 0
+
     def closed(self) -> None:
         """The last descriptor has gone, and what was in its queues with it."""
         for waiting in self.queue:

@@ -223,7 +223,6 @@ class Play:
         if of is not None and not port:
             raise Skipped("not a port")
         self.without("over", file.over)
-        self.without("shut_listener", file.state == "shut")
         self.without("rebind", port in self.used_ports)
         result = process.act("bind", slot, file.family, kind, port)
         if result == 0:
@@ -256,14 +255,13 @@ class Play:
         listener = self.listener_at(file, kind, port)
         if listener is None and port == self.port_of(process, slot, file):
             raise Skipped("to itself")
-        self.without("shut_listener", file.state == "shut")
         self.without("shut_unasked", file.shut_early or (file.unasked and bool(file.shut)))
         self.without("reset_unasked", file.unasked and file.reset)
         if file.family == "v6":
             if file.mapped and not is_v4("v6", kind):
                 raise Skipped("once IPv4, Linux does not connect it by IPv6")
             file.mapped = file.mapped or is_v4("v6", kind)
-        fresh = file.state in ("new", "bound", "refused", "disconnected")
+        fresh = file.state in ("new", "bound", "shut", "refused", "disconnected")
         if fresh and listener is not None and listener.full():
             raise Skipped("full")
         if fresh and file.port:
@@ -307,12 +305,11 @@ class Play:
 
     def _disconnect(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
-        if file.state == "listening":
-            raise Skipped("a listener")
         self.settle(process, slot, file)
         self.without("disconnected", file.state == "connected")
-        self.without("shut_listener", file.state == "shut")
         result = process.act("disconnect", slot)
+        if result == 0 and file.state == "listening":
+            file.stop_listening()
         if result == 0 and file.state == "connected":
             if file.peer is not None and not file.over:
                 file.peer.after_end, file.peer.reset = file.peer.ended, True
@@ -363,16 +360,14 @@ class Play:
         self.settle(process, slot, file)
         self.without("over", file.over)
         self.without("disconnected", file.state == "disconnected")
-        self.without("shut_listener", file.state == "shut")
-        if file.state == "listening" and file.queue:
-            raise Skipped("somebody waits in its queue")
+        self.without("listener_data", file.state == "shut")
         result = process.act("shutdown", slot, how)
         if result == "ENOTCONN" and file.state != "connected":
             file.shut_early = True
         if result == 0:
             if file.state == "listening":
-                file.state = "shut" if how != 1 else "listening"
-                file.port = 0  # one that was never bound may get another when it listens again
+                if how != 1:
+                    file.stop_listening()
             else:
                 file.shut_down(("r", "w", "rw")[how])
                 if how == 0 and file.peer is not None:
@@ -382,7 +377,6 @@ class Play:
     def _getsockname(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle(process, slot, file)
-        self.without("shut_listener", file.state == "shut")
         self.without("refused_name", file.state == "refused")
         return self.address(process.act("getsockname", slot))
 
@@ -466,7 +460,7 @@ class Play:
     def _queued(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle(process, slot, file)
-        self.without("shut_listener", file.state == "shut")
+        self.without("listener_data", file.state == "shut")
         self.without("disconnected", file.state == "disconnected")
         return process.act("queued", slot)
 

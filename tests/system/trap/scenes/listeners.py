@@ -717,6 +717,63 @@ def shut_down_listener() -> object:
     return found
 
 
+def disconnect(sock: socket.socket) -> object:
+    return raw("connect", sock.fileno(), bytes(16), 16)
+
+
+def listens(sock: socket.socket) -> int:
+    return sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+
+
+STOPS = {"shutdown": lambda sock: sock.shutdown(socket.SHUT_RD), "disconnect": disconnect}
+
+
+@scene
+def listener_stops_and_listens_again() -> object:
+    found = {}
+    for how, stop in STOPS.items():
+        server = socket.create_server((HOST, own_port()))
+        server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        name = server.getsockname()
+        for turn in range(2):
+            queued = connect(server)
+            queued.settimeout(LIMIT)
+            seen = [listens(server), stop(server), told(queued.recv, 1), listens(server), disconnect(server)]
+            seen += [told(socket.create_connection, name), told(server.accept), told(server.bind, (HOST, 0))]
+            seen += [server.getsockname() == name, server.listen(), listens(server)]
+            with socket.create_connection(name) as client:
+                accepted, peer = server.accept()
+                seen += [peer == client.getsockname(), accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)]
+            found[f"{how} {turn}"] = [*seen, server.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR)]
+    return found
+
+
+@scene
+def stopped_listener_is_bound_or_connected() -> object:
+    found = {}
+    for how, stop in STOPS.items():
+        server, caller, other, port = listening(), listening(port=own_port()), listening(), own_port()
+        name = caller.getsockname()
+        seen = [stop(server), told(server.bind, (HOST, port)), server.listen(), server.getsockname()[1] == port]
+        seen += [stop(caller), refusal := told(caller.connect, other.getsockname()), listens(caller)]
+        seen.append(refusal or other.accept()[1] == name)  # recent kernels connect no socket that has listened
+        seen += [stop(other), (old := other.getsockname())[0], other.listen(), other.getsockname() != old]
+        with connect(server) as client:
+            found[how] = [*seen, server.accept()[1] == client.getsockname()]
+    return found
+
+
+@scene
+def child_stops_a_listener_of_its_parent() -> object:
+    server = listening(port=own_port())
+    name = server.getsockname()
+    seen = [Child(lambda: disconnect(server)).answer(), listens(server), told(socket.create_connection, name)]
+    seen += [Child(server.listen).answer(), listens(server)]
+    with socket.create_connection(name) as client:
+        seen.append(server.accept()[1] == client.getsockname())
+    return seen
+
+
 @scene
 def receive_timeout() -> object:
     server = listening()
