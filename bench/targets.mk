@@ -7,7 +7,8 @@ WHAT ?= $(if $(filter-out 0 --quick --no-write,$(shell id -u) $(BENCH_ARGS)),,wo
 SIM_ARGS ?=
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  detection fleet workloads streams busy datagrams pressure sandbox forward app-docker commands failover system-calls
+  detection fleet workloads streams busy datagrams pressure sandbox forward app-docker commands failover system-calls \
+  deferring
 .PHONY: bench bench-all $(addprefix bench-,$(BENCHMARKS)) sim sim-signing
 
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
@@ -154,6 +155,11 @@ bench-flows: core
 bench-system-calls: core
 	@tools/debian-packages.sh linux-perf nginx-light wrk >/dev/null
 	@$(VENV_PYTHON) -m bench.features.system_calls
+
+# Measure what TCP_DEFER_ACCEPT costs Apache and nginx (as root).
+bench-deferring: core
+	@tools/debian-packages.sh apache2 nginx-light wrk >/dev/null
+	@$(VENV_PYTHON) -m bench.features.deferring $(BENCH_ARGS)
 
 # Measure a connection under each trap generator, beside native loopback.
 bench-generators: core

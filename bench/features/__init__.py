@@ -15,6 +15,7 @@ These print a table:
     flows         the recording of a connection
     generators    a connection under each generator
     policy        a connect under many rules
+    deferring     what TCP_DEFER_ACCEPT costs a server
     system_calls  the workers' system calls for a local connection
     testing       what the pytest plugin adds to a test
 """

@@ -14,6 +14,8 @@
         X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
         X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) X(peer_ports) X(core_placeholders) \
+        X(deferred) \
+    CLASS(DeferredConnections) X(hold) X(hold_if_idle) X(takes) \
     CLASS(PeerPorts) X(assign) \
     CLASS(GateDialer) X(splice) \
     CLASS(PendingInstalls) X(_map) \
@@ -71,7 +73,7 @@
     CLASS(Listeners) X(_by_cookie) X(_guests) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) X(is_shared) \
         X(inherited) X(name) X(native) X(note_thread) X(number) X(options) X(program) X(real_port_fd) X(row) \
-        X(waiting) X(windows) \
+        X(waiting) X(windows) X(defer_seconds) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
     CLASS(PendingCalls) X(_free) X(_slots) X(by_thread) \

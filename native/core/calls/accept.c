@@ -1,19 +1,25 @@
 /* Handles accept(2) and accept4(2) on this worker's own listeners, as trap/calls/accept.py does. */
 #include "calls.h"
 
-/* Return the socket at the head of the listener's queue, or -1 if there is no valid one. */
-static int dequeue(int sock, struct connection_addresses *addresses)
-{
-    int carrier = accept4(sock, NULL, NULL, SOCK_CLOEXEC);
-    return carrier < 0 ? -1 : carrier_receive(own(carrier), addresses);
-}
-
 /* Wake the connects that wait for space in this listener's queue. */
 static void wake_backlog_waiters(Object listener)
 {
     Object backlog_waiters = FINAL(GET(core.worker, backlog_waiters));
     if (length(FINAL(GET(backlog_waiters, _waiting))))
         METHOD(backlog_waiters, wake_one, GET(listener, cookie));
+}
+
+/* Return the socket at the head of the listener's queue, or -1 if there is no valid one, or if Python defers it. */
+static int dequeue(Object listener, int sock, struct connection_addresses *addresses)
+{
+    int carrier = accept4(sock, NULL, NULL, SOCK_CLOEXEC);
+    int end = carrier < 0 ? -1 : carrier_receive(own(carrier), addresses);
+    if (end < 0 || !lacks_awaited_data(listener, end) ||
+        !is_true(METHOD(GET(core.worker, deferred), hold_if_idle, GET(listener, row), integer(end),
+                        addresses_object(addresses))))
+        return end;
+    wake_backlog_waiters(listener);
+    return -1;
 }
 
 /* Return whether accept() cannot block for more than a tick. Another worker may empty the queue before we do. */
@@ -26,7 +32,7 @@ static bool can_dequeue(Object listener, int sock)
 static bool accept_from_queue(const struct call *call, Object listener, int sock)
 {
     struct connection_addresses addresses;
-    int end = dequeue(sock, &addresses);
+    int end = dequeue(listener, sock, &addresses);
     if (end < 0)
         return false;
     if (!answer_accept(call, NULL, listener, end, &addresses))
@@ -45,7 +51,7 @@ bool wake_waiter(Object listener)
     int sock = (int)GET_INT(listener, number), events = poll_readable(sock, 0);
     if (events) {
         struct connection_addresses addresses;
-        int end = events == POLLIN && can_dequeue(listener, sock) ? dequeue(sock, &addresses) : -1;
+        int end = events == POLLIN && can_dequeue(listener, sock) ? dequeue(listener, sock, &addresses) : -1;
         if (end < 0)
             return false;
         give_to_waiter(listener, waiter, end, &addresses);

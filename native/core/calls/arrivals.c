@@ -49,9 +49,10 @@ void accept_arrival(Object arrivals, Object listener)
         checked(fchown(sock, uid, (gid_t)-1)); /* for `ss`, and for routing rules by user */
     count(ARRIVED_BY_CORE);
     int carrier;
-    if (waiter) {
+    bool is_early = lacks_awaited_data(listener, sock);
+    if (waiter && !is_early) {
         give_to_waiter(listener, waiter, sock, &addresses);
-    } else if ((carrier = carrier_open(row)) < 0 || !carrier_send(carrier, sock, &addresses)) {
+    } else if (is_early || (carrier = carrier_open(row)) < 0 || !carrier_send(carrier, sock, &addresses)) {
         METHOD(arrivals, deliver, core.worker, listener, PYTHON(wrap_socket, integer(disown(sock))),
                addresses_object(&addresses), header);
         return;

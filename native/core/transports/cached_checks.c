@@ -9,25 +9,30 @@ static const double TIMEOUT_LIFETIME = 0.05, DRAIN_LIFETIME = 0.002;
 
 static bool is_enabled(void) { return is_true(FINAL(UPKEEP(core.support, caches_checks))); }
 
-/* Return whether another worker's listener has set SO_RCVBUF (trap/listeners/listener_options.py). When it does that,
- * the table's version changes.
+static bool has_link(const char *name, uint64_t cookie)
+{
+    char path[48], first;
+    snprintf(path, sizeof path, "state/%s-%llu", name, (unsigned long long)cookie);
+    return readlink(path, &first, 1) > 0;
+}
+
+/* Return which options another worker's listener has published (trap/listeners/listener_options.py). When it does
+ * that, the table's version changes.
  */
-bool has_published_window(uint64_t cookie, long table_version)
+struct published published_options(uint64_t cookie, long table_version)
 {
     static struct {
         uint64_t cookie;
         long table_version;
-    } without[ENTRIES];
-    __auto_type known = &without[cookie % ENTRIES];
-    if (known->cookie == cookie && known->table_version == table_version && is_enabled())
-        return false;
-    char path[48], first;
-    snprintf(path, sizeof path, "state/window-%llu", (unsigned long long)cookie);
-    if (readlink(path, &first, 1) > 0)
-        return true;
-    known->cookie = cookie;
-    known->table_version = table_version;
-    return false;
+        struct published options;
+    } listeners[ENTRIES];
+    __auto_type known = &listeners[cookie % ENTRIES];
+    if (known->cookie != cookie || known->table_version != table_version || !is_enabled()) {
+        known->cookie = cookie;
+        known->table_version = table_version;
+        known->options = (struct published){has_link("window", cookie), has_link("defer", cookie)};
+    }
+    return known->options;
 }
 
 /* Like is_untimed(), as of a moment ago. Use it only before accepting a connection that poll() has just reported. */

@@ -6,6 +6,9 @@ enum { MAX_INHERITED = 16 };
 
 int accept_flags(const struct call *call) { return call->raw.data.nr == SYS_accept4 ? INT_ARGUMENT(call, 3) : 0; }
 
+/* Return whether the listener has set TCP_DEFER_ACCEPT, and nothing has arrived at the server's socket `end`. */
+bool lacks_awaited_data(Object listener, int end) { return IS(listener, defer_seconds) && !poll_readable(end, 0); }
+
 /* Copy a listener's options to an accepted socket. Return the emulated options to store with it, or NULL. */
 static Object inherit(Object listener, int end, enum kind kind)
 {

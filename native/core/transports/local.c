@@ -22,6 +22,9 @@ static void deliver(const struct attempt *attempt, int theirs, const struct conn
     if (attempt->dialed >= 0) {
         reset_at_close(theirs, false);
         METHOD(GET(core.worker, gate_dialer), splice, integer(theirs), integer(attempt->dialed));
+    } else if (attempt->is_deferred) {
+        METHOD(GET(core.worker, deferred), hold, attempt->row, integer(disown(theirs)), addresses_object(addresses),
+               GET(attempt->call->program, number));
     } else if (attempt->waiter) {
         give_to_waiter(attempt->listener, attempt->waiter, theirs, addresses);
     } else if (!carrier_send(attempt->carrier, theirs, addresses)) { /* the listener has just closed */
@@ -291,7 +294,16 @@ static bool has_window(const struct attempt *attempt)
 {
     if (attempt->listener)
         return contains(GET(attempt->listener, options), SUPPORT(RECEIVE_BUFFER));
-    return has_published_window(as_unsigned(GET(attempt->row, cookie)), attempt->table_version);
+    return published_options(as_unsigned(GET(attempt->row, cookie)), attempt->table_version).window;
+}
+
+/* Return whether the listener has set TCP_DEFER_ACCEPT, and trap/listeners/deferred.py takes the connection. */
+static bool is_deferred(const struct attempt *attempt)
+{
+    bool defers = attempt->listener
+                      ? IS(attempt->listener, defer_seconds)
+                      : published_options(as_unsigned(GET(attempt->row, cookie)), attempt->table_version).defer;
+    return defers && is_true(METHOD(GET(core.worker, deferred), takes, attempt->row));
 }
 
 bool connect_local(struct attempt *attempt)
@@ -328,8 +340,9 @@ bool connect_local(struct attempt *attempt)
     Object program = attempt->call->program;
     if (GET_INT(program, acceptor_index) && !contains(GET(program, acceptors), item(choose_acceptor(attempt), 0)))
         return false;
-    attempt->waiter = listener ? waiter_first(listener) : NULL;
-    if (!attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
+    attempt->is_deferred = registered == IMMOVABLE && is_deferred(attempt);
+    attempt->waiter = listener && !attempt->is_deferred ? waiter_first(listener) : NULL;
+    if (!attempt->is_deferred && !attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
         return false;
     if (registered == IMMOVABLE || !over_unix(attempt)) {
         if (registered == MOVABLE && has_window(attempt))

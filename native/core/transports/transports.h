@@ -10,6 +10,7 @@ struct attempt {
     /* For an outside address, `reach` is an EgressPlan, and there are no rows. */
     Object cookie, touched, reach, rotation, rows, row;
     bool is_placeholder;  /* the caller's socket is connected to one of ours */
+    bool is_deferred;     /* Python holds the server's socket until the client has sent data */
     bool is_order_cached; /* the rotation supplied the rows */
     long table_version;   /* at which `reach` was decided */
     uint64_t started_at;
@@ -61,7 +62,10 @@ void attempt_order(struct attempt *);
 void attempt_count_turn(const struct attempt *);
 
 /* cached_checks.c */
-bool has_published_window(uint64_t cookie, long table_version);
+struct published {
+    bool window, defer;
+};
+struct published published_options(uint64_t cookie, long table_version);
 bool was_untimed(int sock, uint64_t cookie);
 bool is_drain_due(int acceptor);
 
@@ -127,6 +131,7 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t 
 
 /* delivery.c */
 int accept_flags(const struct call *);
+bool lacks_awaited_data(Object listener, int end);
 bool answer_accept(const struct call *, Object waiter, Object listener, int end, const struct connection_addresses *);
 void give_to_waiter(Object listener, Object waiter, int end, const struct connection_addresses *);
 

@@ -61,6 +61,9 @@ class BacklogWaiters:
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
+    def __contains__(self, cookie: int) -> bool:
+        return cookie in self._waiting
+
     def has_room(self, cookie: int) -> bool:
         """Return whether the process can spare a descriptor for another client that the kernel cannot hold back."""
         line = self._waiting.get(cookie)

@@ -17,6 +17,7 @@ from appswitch.linux.sockets.sockopt import IP_LOCAL_PORT_RANGE, TCP_CLOSE, TCP_
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
 _INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # the socket's real family does not matter here
 _PROBES_OFFSET, _TOTAL_RETRANS_OFFSET = 3, 100  # tcpi_probes and tcpi_total_retrans of struct tcp_info
+_LAST_DATA_RECV_OFFSET = 52
 _DATA_SEGS_OUT_OFFSET = 156
 _U32 = struct.Struct("=I")
 _MSG_FASTOPEN = 0x20000000
@@ -103,6 +104,12 @@ def data_segments_sent(sock: _socket.socket) -> int:
     """Return the number of segments with data that the socket has sent, not counting retransmissions."""
     info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _DATA_SEGS_OUT_OFFSET + 4)
     return int(_U32.unpack_from(info, _DATA_SEGS_OUT_OFFSET)[0] - _U32.unpack_from(info, _TOTAL_RETRANS_OFFSET)[0])
+
+
+def idle_seconds(sock: _socket.socket) -> float:
+    """Return the time since data has last arrived, or else since the connection was established."""
+    info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_RECV_OFFSET + 4)
+    return int(_U32.unpack_from(info, _LAST_DATA_RECV_OFFSET)[0]) / 1000
 
 
 def unanswered_probes(sock: _socket.socket) -> int:

@@ -75,6 +75,7 @@ from appswitch.trap.inspection.epoll_records import EpollRecords
 from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.inspection.failover_clients import FailoverClients
 from appswitch.trap.listeners.accepting import BlockedAccepts
+from appswitch.trap.listeners.deferred import DeferredConnections
 from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.network import ProgramNetwork
 from appswitch.trap.option_oracle import OptionOracle
@@ -114,6 +115,7 @@ CLASSES = (
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp, CachedDecision, EgressPlan, NameDependency, Stamp,
     Grants, ByEngine, ProgramNetwork, RecordLog, OrderedDict, WakeUps, EpollsByReader, EpollReader, SlowPaths,
     GateDialer, CorePlaceholder, core_placeholders.CorePlaceholders, FailoverClients, EpollRecords,
+    DeferredConnections,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.

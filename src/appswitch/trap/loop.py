@@ -48,6 +48,7 @@ from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
+from appswitch.trap.inbound import deferred_delivery
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.listeners.queue_export import QueueExport
@@ -88,6 +89,7 @@ class ListenerReactions:
         self.arrivals = Arrivals()
         self.published = PublishedPorts()
         self.queue_ready = accept.resume
+        self.deliver_deferred = deferred_delivery.deliver
         self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
         self.on_late_addresses = accept.await_late_addresses

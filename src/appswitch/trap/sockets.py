@@ -118,6 +118,7 @@ class Listener:
     held: bool = False  # whether we keep the Unix listener open, at `number`, as a blocked accept() does natively
     is_shared: bool = False  # whether we keep it open for processes that have the native socket (`shared_listeners`)
     is_stored_wrapped: bool = False  # whether the supervisor gets the native socket in a wrapper, which `lsof` skips
+    defer_seconds: int = 0  # its TCP_DEFER_ACCEPT
     has_chosen_port: bool = False  # whether the program has asked for any free port
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     windows: Windows = field(default_factory=Windows)  # replay protection for identity headers

@@ -55,6 +55,7 @@ from appswitch.trap.events import Events
 from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.inspection.live_ends import LiveEnds
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
+from appswitch.trap.listeners.deferred import Deferred, DeferredConnections
 from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.listeners.user_counts import UserCounts
 from appswitch.trap.memory import ExitCollector, MemoryReclaimer
@@ -111,6 +112,9 @@ class Reactions(Protocol):
 
     def queue_ready(self, worker: Worker, listener: Listener, /) -> None:
         """Resume the accept() calls that are blocked on a listener."""
+
+    def deliver_deferred(self, worker: Worker, fd: int, deferred: Deferred, /) -> None:
+        """Take ownership of a connection that has waited for its client's first data, and queue it."""
 
     def real_port_acceptor(self, worker: Worker, listener: Listener, /) -> Acceptor:
         """Return a new acceptor for the host's TCP port at which other hosts reach the listener."""
@@ -179,6 +183,9 @@ class Worker:
         #: The clients whose TCP connections wait for queue space, by cookie, each with its repeated connect() calls.
         self.unqueued: Final[dict[int, list[WaitingCall]]] = {}
         self.backlog_waiters: Final = BacklogWaiters(self.events)  # connects that wait for space in an accept queue
+        self.deferred: Final = DeferredConnections(  # connections that wait for their clients' first data
+            self.table, self.events, self.listeners, self.backlog_waiters, partial(reactions.deliver_deferred, self)
+        )
         self.table_waiters: Final = TableWaiters(self.events, self.table)  # connects that wait for a service to exist
         self.connecting: Final[dict[int, Connecting]] = {}  # by the cookie of the client's socket
         self.background: Final[dict[int, Background]] = {}  # by the cookie of the placeholder

@@ -3,12 +3,15 @@
 import itertools
 import select
 import socket
+import time
 from contextlib import closing
 
 import pytest
 
 from support import modes
+from support.constants import environment_with
 from support.hosts import Hosts
+from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
 
 pytestmark = pytest.mark.slow
@@ -121,3 +124,133 @@ def test_clients_of_a_stopped_listener_fail_over(web, actor_on, way):
     site.await_rows(2)
     site.server(STOPS["disconnect"])
     assert site.client(f"[outcome({site.ip!r}, 80) for _ in range(4)]") == ["backup"] * 4
+
+
+def defer(seconds):
+    return f"l.setsockopt(IPPROTO_TCP, TCP_DEFER_ACCEPT, {seconds})"
+
+
+def assert_nothing_arrives(site):
+    assert site.server("events(l, select.POLLIN, 0.2)") == 0
+    site.server("l.setblocking(False)")
+    assert site.server.errno("l.accept()") == "EAGAIN"
+    site.server("l.setblocking(True)")
+
+
+@pytest.mark.parametrize("is_late", [False, True], ids=["before_listen", "after_listen"])
+@pytest.mark.parametrize("way", WAYS)
+def test_a_connection_is_deferred_until_it_has_data(web, way, is_late):
+    site = web(way, "pass" if is_late else defer(100))
+    if is_late:
+        assert site.connect("early") is None
+        site.server(f"take(l); {defer(100)}")
+    assert [site.connect(name) for name in ("idle", "second", "third")] == [None] * 3
+    assert_nothing_arrives(site)
+    site.server("result = in_thread(lambda: l.accept()[0].recv(9).decode())")
+    assert site.connect("later") is None
+    site.send("second", "second")
+    assert site.server("result()") == "second"
+    site.send("third", "third")
+    assert site.server("take(l)[0].recv(9).decode()") == "third"
+    site.server(defer(0))
+    assert site.connect("undeferred") is None
+    site.await_queued()
+
+
+@pytest.mark.parametrize("way", WAYS[1:])
+def test_an_idle_connection_is_delivered_when_the_time_has_passed(web, way):
+    site = web(way, defer(1))
+    started_at = time.monotonic()
+    assert site.connect("idle") is None
+    site.server("accepted = take(l)[0]")
+    assert time.monotonic() - started_at > 0.9
+    site.send("idle", "late")
+    assert site.server("accepted.recv(9).decode()") == "late"
+
+
+def test_a_deferred_connection_that_ends_is_delivered_unless_it_is_reset(web):
+    site = web("same_host", defer(100))
+    assert [site.connect(name) for name in ("aborted", "closed")] == [None] * 2
+    site.client("aborted.setsockopt(SOL_SOCKET, SO_LINGER, struct.pack('ii', 1, 0)); aborted.close()")
+    assert_nothing_arrives(site)
+    site.client("closed.close()")
+    assert site.server("take(l)[0].recv(9).decode()") == ""
+
+
+def test_an_idle_connection_that_was_queued_is_deferred_by_accept(web):
+    site = web("same_host")
+    assert site.connect("idle") is None
+    site.await_queued()
+    site.server(f"{defer(100)}; l.setblocking(False)")
+    assert site.server.errno("l.accept()") == "EAGAIN"
+    site.send("idle", "now")
+    assert site.server("take(l)[0].recv(9).decode()") == "now"
+
+
+@pytest.mark.parametrize("way", WAYS[1:3])
+def test_a_deferred_connection_goes_to_the_next_listener(web, way):
+    site = web(way, f"l.setsockopt(SOL_SOCKET, SO_REUSEPORT, 1); {defer(100)}")
+    assert site.connect("idle") is None
+    assert_nothing_arrives(site)
+    site.server("new = listen(80, reuse=SO_REUSEPORT); l.close()")
+    site.send("idle", "hello")
+    assert site.server("take(new)[0].recv(9).decode()") == "hello"
+
+
+def test_a_closed_listener_that_deferred_refuses(web):
+    site = web("same_host", defer(100))
+    site.server("other = listen(0); other.setsockopt(IPPROTO_TCP, TCP_DEFER_ACCEPT, 9)")
+    port = site.server("other.getsockname()[1]")
+    site.server("other.close()")
+    assert site.client.errno(f"call({site.ip!r}, {port})") == "ECONNREFUSED"
+
+
+def test_an_upgrade_keeps_deferred_connections_and_the_watch_for_a_shutdown(web, lab):
+    sites = [web(way, defer(100)) for way in WAYS]
+    for site in sites:
+        assert [site.connect(name) for name in ("idle", "queued")] == [None] * 2
+        assert_nothing_arrives(site)
+    sites[1].client(f"crowd = [call({sites[1].ip!r}, 80) for _ in range(300)]")
+    old = set(lab[0].processes())
+    lab[0].control("up", "--upgrade")
+    assert set(lab[0].processes()) != old
+    assert sites[1].client("select.select(crowd, [], [], 0)[0]") == []
+    for site in sites:
+        assert_nothing_arrives(site)
+        site.send("idle", "hello")
+        assert site.server("take(l)[0].recv(9).decode()") == "hello"
+        site.send("queued", "hello")
+        site.await_queued()
+        site.server(STOPS["shutdown"])
+        assert site.is_reset("queued")
+
+
+@pytest.mark.security
+def test_cut_ends_deferred_connections(web, lab):
+    sites = [web(way, defer(100)) for way in WAYS[1:]]
+    for site in sites:
+        assert site.connect("idle") is None
+        assert_nothing_arrives(site)
+    try:
+        apply(lab[0], rule("deny", "", "port = 80") + rule("deny", "outside = true", "port = 80"), "--cut")
+        for site in sites:
+            assert site.is_reset("idle")
+            assert_nothing_arrives(site)
+    finally:
+        apply(lab[0], 'default = "group"')
+
+
+@pytest.mark.security
+def test_connections_beyond_the_limit_are_not_deferred(hosts, actor_on, tmp_path):
+    [host] = hosts(1)
+    host.up("--workers", "1", env=environment_with(tmp_path, {"trap.listeners.deferred.MAX_DEFERRED": 3}))
+    server, client = actor_on(host, "web"), actor_on(host)
+    server(f"l = listen(80); {defer(100)}")
+    client("held = [call('web', 80) for _ in range(3)]")
+    assert server("events(l, select.POLLIN, 0.2)") == 0
+    port = client("(fourth := call('web', 80)).getsockname()[1]")
+    assert server("take(l)[1][1]") == port
+    client("held[0].sendall(b'first')")
+    assert server("take(l)[0].recv(9).decode()") == "first"
+    client("fifth = call('web', 80)")
+    assert server("events(l, select.POLLIN, 0.2)") == 0

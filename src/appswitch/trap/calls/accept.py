@@ -17,6 +17,7 @@ from socket import SOL_SOCKET
 from appswitch.linux.arch import NR
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import END_AT_CLOSE
@@ -77,7 +78,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if program.strays:
             new_descriptors.vacate_stray(program, call)
         try:
-            dequeued = dequeue(worker, sock)
+            dequeued = _dequeue_ready(worker, listener, sock)
         except ShutDown:
             raise Failure(errno.EINVAL) from None
         if dequeued is not None:
@@ -109,6 +110,21 @@ def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, ConnectionAddresses] |
             return dequeued
 
 
+def _dequeue_ready(worker: Worker, listener: Listener, sock: Borrowed) -> tuple[int, ConnectionAddresses] | None:
+    """Like `dequeue`, but set aside the connections that TCP_DEFER_ACCEPT still keeps from the program."""
+    while (dequeued := dequeue(worker, sock)) is not None:
+        if not (listener.defer_seconds and worker.deferred.hold_if_idle(listener.row, *dequeued)):
+            return dequeued
+        os.close(dequeued[0])
+        worker.backlog_waiters.wake_one(listener.cookie)
+    return None
+
+
+def defer(worker: Worker, row: Service, server_fd: int, addresses: ConnectionAddresses) -> bool:
+    """Hold a copy of an established connection if its listener waits for data, and return whether so."""
+    return worker.deferred.takes(row) and worker.deferred.hold_if_idle(row, server_fd, addresses)
+
+
 def _accept(sock: Borrowed) -> int:
     fd: int = sock._accept()[0]  # type: ignore[attr-defined]
     return fd
@@ -128,6 +144,8 @@ def _accept_with_timeout(sock: Borrowed) -> int:
 
 def deliver(worker: Worker, listener: Listener, server_fd: int, addresses: ConnectionAddresses) -> None:
     """Pass a copy to a blocked accept(), or queue it. Raises BlockingIOError if full, or OSError if closed."""
+    if listener.defer_seconds and defer(worker, listener.row, server_fd, addresses):
+        return
     while (waiter := worker.listeners.accepting.next_waiter(listener)) is not None:
         copy = os.dup(server_fd)
         if answer_waiter(worker, waiter, listener, copy, addresses):
@@ -254,7 +272,7 @@ def resume(worker: Worker, listener: Listener) -> None:
         if not listeners.accepting.has_waiters(listener):
             return
         try:
-            dequeued = dequeue(worker, view(listener.number))
+            dequeued = _dequeue_ready(worker, listener, view(listener.number))
         except OSError as error:
             if not worker.handle_fd_shortage(error):
                 raise

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _socket
 import errno
+import os
 from collections.abc import Sequence
 from contextlib import closing
 from functools import partial
@@ -48,7 +49,9 @@ def try_trapped(attempt: Attempt, reach: Reach, ordered: Sequence[Service], addr
     taken, full, untried = offer(worker, ordered, partial(_reserve, attempt), CLOSED)
     if taken is not None:
         row, slot = taken
-        if isinstance(slot, Listener):
+        if slot is None:
+            tcp.connect(attempt, partial(_defer, attempt, row), addresses)
+        elif isinstance(slot, Listener):
             connect_locally(attempt, row.transport, partial(deliver_established, worker, slot), addresses)
         else:
             with closing(slot):
@@ -101,9 +104,14 @@ def _try_detached(
     return 0
 
 
-def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket:
-    """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue."""
+def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket | None:
+    """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue.
+
+    Return None if the connection is to wait for the client's data first.
+    """
     listener = _select_instance(attempt, row)
+    if attempt.worker.deferred.takes(row):
+        return None
     if listener is not None and listener.waiting and attempt.worker.listeners.accepting.has_waiters(listener):
         return listener
     return handoff.open_carrier(row.listener)
@@ -132,6 +140,10 @@ def connect_locally(
         unix.connect(attempt, deliver, addresses, queued=queued)
     else:
         tcp.connect(attempt, deliver, addresses)
+
+
+def _defer(attempt: Attempt, row: Service, server_fd: int, addresses: ConnectionAddresses) -> None:
+    attempt.worker.deferred.hold(row, os.dup(server_fd), addresses, attempt.program.number)
 
 
 def _by_carrier(

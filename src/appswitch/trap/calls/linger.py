@@ -19,7 +19,6 @@ from __future__ import annotations
 import errno
 import os
 import struct
-from dataclasses import replace
 from socket import SO_LINGER, SO_OOBINLINE, SOL_SOCKET
 
 from appswitch.linux.isolation import namespace
@@ -27,11 +26,9 @@ from appswitch.linux.process import namespace_processes, procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.model.states import UP
 from appswitch.peer import unix_reset
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.connections.ends import UNIX, SocketRecord
-from appswitch.trap import options
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.listeners import listener_options
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -73,19 +70,7 @@ def _set_inherited(worker: Worker, listener: Listener, value: bytes) -> None:
         view(listener.native).setsockopt(SOL_SOCKET, SO_LINGER, value)  # for a successor of the program
     listener_options.persist(listener)
     if value == RESET_AT_CLOSE:
-        _require_tcp(worker, listener)
-
-
-def _require_tcp(worker: Worker, listener: Listener) -> None:
-    """Record in the service table that a listener of this worker takes no Unix pairs."""
-    row = replace(listener.row, transport=options.TCP)
-    if row != listener.row and row.state == UP and worker.listeners.get(listener.cookie) is listener:
-        try:
-            worker.table.put_service(row)
-        except OSError as error:
-            worker.table_failed(error)
-        else:
-            listener.row = row
+        worker.listeners.require_tcp(listener)
 
 
 def arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: SocketRecord) -> None:

@@ -176,7 +176,8 @@ def _replace_by_listener(
         ]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         unix_listener.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else MIN_TIMEOUT)
-        transport = TCP if _RESET_ON_CLOSE in inherited else program.options.transport
+        needs_tcp = _RESET_ON_CLOSE in inherited or listener_options.defer_seconds(options)
+        transport = TCP if needs_tcp else program.options.transport
         row = new_row(program, instance, sock, unix_listener, transport)
         listener = new_listener(row, sock, family)
         listener.holder = program.group(call.tid), number

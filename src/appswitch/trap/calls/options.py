@@ -141,8 +141,8 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
             with program.socket_of(call) as sock:
                 sock.setsockopt(SOL_SOCKET, SO_PRIORITY, _PRIORITY_OF_TOS[(effective[0] & 0x1E) >> 1])
         _store(worker, cookie, options, (level, name), effective)
-        if listening and (level, name) == listener_options.RECEIVE_BUFFER:
-            worker.listeners.republish_window(program, cookie, options)
+        if (level, name) in listener_options.PUBLISHED and (listener := worker.listeners.known(cookie)):
+            worker.listeners.republish_options(listener)
     program.reply(call)
 
 

@@ -47,5 +47,6 @@ def deliver_to(worker: Worker, row: Service, sock: _socket.socket, addresses: Co
     listener = worker.listeners.get(row.cookie)
     if listener is not None:
         accept.deliver(worker, listener, sock.fileno(), addresses)
-    else:  # another worker's listener: pass the socket over a Unix connection to it
+    elif not accept.defer(worker, row, sock.fileno(), addresses):
+        # This is another worker's listener, so the socket is passed over a Unix connection to it.
         answers.send_carrier(handoff.open_carrier(row.listener), sock.fileno(), addresses)

@@ -4,9 +4,9 @@ The program listens on a Unix socket. Its options are stored in a file for the n
 set on the TCP socket that it originally bound (`native`), which the supervisor holds. They are read back from that if
 there is no file: releases up to 0.3.0 wrote none, or the listener has come from another run directory.
 
-SO_RCVBUF is also published, because it sets the receive window in a handshake that the client's worker makes
-(`transports.acceptors`). It is stored as the target of a symbolic link below the run directory, which is the current
-directory.
+Two options are also published, because the client's worker acts on them. SO_RCVBUF sets the receive window in its
+handshake (`transports.acceptors`), and TCP_DEFER_ACCEPT makes it hold the connection (`deferred`). Each is stored as
+the target of a symbolic link below the run directory, which is the current directory.
 """
 
 from __future__ import annotations
@@ -46,6 +46,9 @@ _COMPARED = {
     (IPPROTO_TCP, sockopt.TCP_NOTSENT_LOWAT),
 }
 RECEIVE_BUFFER = (SOL_SOCKET, SO_RCVBUF)
+DEFER_ACCEPT = (IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)
+#: The published options, with the names of their links, as in native/core/transports/cached_checks.c.
+PUBLISHED = {RECEIVE_BUFFER: "window", DEFER_ACCEPT: "defer"}
 #: The buffer options, each with its bit in SO_BUF_LOCK.
 BUFFER_LOCKS = {(SOL_SOCKET, SO_SNDBUF): 1, RECEIVE_BUFFER: 2}
 
@@ -118,7 +121,7 @@ def recover(listener: Listener) -> None:
         options = _changed_options(view(listener.native), listener.family)
         listener.inherited = take_inherited(view(listener.native), options)
     listener.options = options | listener.options  # a successor may have set some before the listener became its own
-    publish_window(listener.cookie, listener.options)
+    publish(listener)
 
 
 def _changed_options(native: View, family: int) -> Options:
@@ -131,25 +134,45 @@ def _changed_options(native: View, family: int) -> Options:
     return options
 
 
-def publish_window(cookie: int, options: Options) -> None:
-    """Publish the receive buffer size of the listener with this SO_COOKIE, unless it has the default."""
-    if RECEIVE_BUFFER in options:
-        withdraw_window(cookie)
-        with suppress(OSError):  # the disk is full, so its connections may be slow
-            os.symlink(options[RECEIVE_BUFFER].hex(), _window_path(cookie))
+def defer_seconds(options: Options) -> int:
+    return int.from_bytes(options.get(DEFER_ACCEPT, b""), "little")
 
 
-def withdraw_window(cookie: int) -> None:
-    with suppress(OSError):
-        os.unlink(_window_path(cookie))
+def publish(listener: Listener) -> None:
+    """Make a listener's options of `PUBLISHED` known to all workers, including this one."""
+    listener.defer_seconds = defer_seconds(listener.options)
+    for key in PUBLISHED.keys() & listener.options.keys():
+        _unlink(listener.cookie, key)
+        if any(listener.options[key]):
+            with suppress(OSError):  # the disk is full, so its connections may be slow, or be queued early
+                os.symlink(listener.options[key].hex(), _link_path(listener.cookie, key))
+
+
+def withdraw(cookie: int) -> None:
+    """Undo `publish` for the listener with this SO_COOKIE."""
+    for key in PUBLISHED:
+        _unlink(cookie, key)
 
 
 def read_window(cookie: int) -> bytes | None:
+    return _read_link(cookie, RECEIVE_BUFFER)
+
+
+def read_defer_seconds(cookie: int) -> int:
+    return int.from_bytes(_read_link(cookie, DEFER_ACCEPT) or b"", "little")
+
+
+def _unlink(cookie: int, key: tuple[int, int]) -> None:
+    with suppress(OSError):
+        os.unlink(_link_path(cookie, key))
+
+
+def _read_link(cookie: int, key: tuple[int, int]) -> bytes | None:
     try:
-        return bytes.fromhex(os.readlink(_window_path(cookie)))
+        return bytes.fromhex(os.readlink(_link_path(cookie, key)))
     except OSError:
         return None
 
 
-def _window_path(cookie: int) -> str:
-    return f"state/window-{cookie}"  # as in native/core/transports/cached_checks.c
+def _link_path(cookie: int, key: tuple[int, int]) -> str:
+    return f"state/{PUBLISHED[key]}-{cookie}"

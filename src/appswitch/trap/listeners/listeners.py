@@ -37,8 +37,8 @@ from appswitch.model.service import KERNEL_LISTENER, TCP, Service, instance_numb
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.codec import service_key
-from appswitch.table.connections.ends import Options
 from appswitch.table.store import Table
+from appswitch.trap import options
 from appswitch.trap.addresses.reserved_ports import ReservedPorts, cookie_in, key_of
 from appswitch.trap.answering.waiting_calls import PendingCalls
 from appswitch.trap.events import NOBODY, Events
@@ -243,15 +243,31 @@ class Listeners:
         self._watch(listener)
         self.real_ports.open(listener)
         listener_options.persist(listener)
-        listener_options.publish_window(listener.cookie, listener.options)
+        listener_options.publish(listener)
         self.sweep_soon()
 
-    def republish_window(self, program: TrappedProgram, cookie: int, options: Options) -> None:
-        """Publish SO_RCVBUF for a listener whose row other workers may have used already."""
-        if listener_options.RECEIVE_BUFFER in options:
-            listener_options.publish_window(cookie, options)
-            with suppress(OSError):  # the disk is full, so its connections may be slow
-                self._table.advance_version(program.identity.vip)
+    def republish_options(self, listener: Listener) -> None:
+        """Publish the options of a listener whose row other workers may have used already."""
+        listener_options.publish(listener)
+        if listener.defer_seconds:
+            self.require_tcp(listener)
+        with suppress(OSError):  # the disk is full, so its connections may be slow, or be queued early
+            self._table.advance_version(listener.row.vip)
+
+    def require_tcp(self, listener: Listener) -> None:
+        """Record in the service table that a listener takes no Unix pairs."""
+        try:
+            self.change_row(listener, replace(listener.row, transport=options.TCP))
+        except OSError as error:
+            log.warning("port %d of program %d may still get Unix pairs: %s", listener.name[1], listener.program, error)
+
+    def change_row(self, listener: Listener, row: Service) -> None:
+        """Give a listener of this worker another row. Raises OSError, and then changes nothing."""
+        if row != listener.row and self._by_cookie.get(listener.cookie) is listener:
+            if row.state == UP:
+                self._table.put_service(row)
+            listener.row = row
+            self.changed(row)
 
     def watch_for_close(self, listener: Listener, fd: int, *, is_urgent: bool) -> None:
         """Notice the close of the Unix listener `fd` at once if that `is_urgent`, or if it has a real port.
@@ -320,6 +336,8 @@ class Listeners:
                 self.real_ports.resume(listener)
                 if row.transport != KERNEL_LISTENER and row.cookie in inodes():
                     self.shutdowns.recover(program, listener, inodes()[row.cookie])
+                    if listener.defer_seconds:  # releases up to 0.8.0 have not published that
+                        self.republish_options(listener)
         self._recover_shut_down(stored, live)
         for cookie, fd in shared_listeners.take_stored(stored).items():
             self.shared.recover(program, cookie, self.get(cookie), fd)
@@ -357,7 +375,7 @@ class Listeners:
                 listener.row = replace(row, state=DOWN, real=("", 0), epoch=b"")
                 self._register(listener)
                 self._recover_options(listener)
-                listener_options.withdraw_window(cookie)
+                listener_options.withdraw(cookie)
 
     def _own(self, row: Service, native: int) -> Listener:
         """Return the record for a row that this worker takes over. A guest's is reused, because calls wait on it."""
@@ -468,7 +486,7 @@ class Listeners:
             if listener.native >= 0:
                 with suppress(OSError):  # it must not take connections for the program's other listeners
                     view(listener.native).shutdown(socket.SHUT_RDWR)
-            listener_options.withdraw_window(listener.cookie)
+            listener_options.withdraw(listener.cookie)
             with suppress(FileNotFoundError):
                 os.unlink(listener.row.listener)
             self.changed(listener.row)

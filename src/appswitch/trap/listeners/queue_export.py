@@ -44,7 +44,7 @@ def socket_name(worker: int) -> str:
 def fetch(
     state_dir: str, worker: int, listener: int | None = None, length: int = 0, *, prune: bool = False
 ) -> Iterator[Queued]:
-    """Yield the `length` connections in the accept queue of `listener`; without one, those that wait for space.
+    """Yield the `length` connections in the accept queue of `listener`; without one, those that the worker holds.
 
     With `prune`, closed connections are not put back, which makes space for those that wait.
     Raises OSError if the worker does not send all of them.
@@ -110,14 +110,20 @@ class QueueExport:
         try:
             if flags & socket.MSG_CTRUNC or len(data) != _REQUEST.size:
                 return
-            held = ((fd, row.program, addresses) for fd, (row, addresses) in self._worker.backlog_waiters.held.items())
-            with closing(self._rotate(fds[0], *_REQUEST.unpack(data)) if fds else held) as items:
+            with closing(self._rotate(fds[0], *_REQUEST.unpack(data)) if fds else self._held()) as items:
                 while _send_batch(client, items):
                     pass
             client.send(_DONE, socket.MSG_NOSIGNAL)
         finally:
             for fd in fds:
                 os.close(fd)
+
+    def _held(self) -> Generator[Queued, None, None]:
+        """Yield the connections that wait in this worker, for queue space or for their clients' data."""
+        for fd, (row, addresses) in self._worker.backlog_waiters.held.items():
+            yield fd, row.program, addresses
+        for fd, deferred in self._worker.deferred.held.items():
+            yield fd, deferred.row.program, deferred.addresses
 
     def _rotate(self, fd: int, length: int, prune: bool) -> Generator[Queued, None, None]:
         """Yield each of at most `length` connections in a listener's queue, and put it back afterwards."""

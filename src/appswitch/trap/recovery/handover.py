@@ -1,6 +1,6 @@
 """Passes the connections that a worker has accepted, but not yet delivered, to the worker that replaces it.
 
-They travel in the buffer of a socket pair, one for each program, which the supervisor holds. Reading removes them, so
+They travel in the buffer of socket pairs, separate for each program, which the supervisor holds. Reading removes them, so
 each is delivered once, and no copy stays behind to delay its close.
 """
 
@@ -17,7 +17,7 @@ from typing import Any
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 from appswitch.linux.sockets.view import view
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import reset, socket_of
+from appswitch.peer.tcp import idle_seconds, reset, socket_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import UNIX
 from appswitch.trap.calls import accept
@@ -42,7 +42,11 @@ _ROUTE_WITH_DETAILS = "route-details"
 #: A local connection waits for space at any worker's listener. Its details are the listener's row and the addresses. If
 #: the client is still connecting, its socket's cookie and the arguments of its `SocketFinder` follow.
 _LOCAL = "local"
+#: A connection waits for its client's data. Its details are the listener's row, the addresses and the client's program.
+_DEFERRED = "deferred"
 _PREFIX = "undelivered-"
+#: The messages in one socket pair. An ordinary user's buffer is limited to net.core.wmem_max.
+_MESSAGES_PER_PAIR = 128
 
 
 def save(
@@ -59,19 +63,22 @@ def save(
             by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
     for program_number, fd, details in _local(worker):
         by_program[program_number].append((fd, json.dumps([0, _LOCAL, *details]).encode()))
+    for program_number, fd, details in _deferred(worker):
+        by_program[program_number].append((fd, json.dumps([0, _DEFERRED, *details]).encode()))
     for extension in extensions:
         for program_number, fd, details in extension.save():
             kind = _ROUTE_WITH_DETAILS if details else _ROUTE
             by_program[program_number].append((fd, json.dumps([0, kind, *details]).encode()))
     for number, items in by_program.items():
-        writer, reader = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
-        with writer, reader:
-            writer.setsockopt(socket.SOL_SOCKET, worker.buffers.option, 4 << 20)
-            with suppress(OSError):  # those that fit are still worth keeping
-                for fd, data in items:
-                    send_with_fds(writer, data, [fd])
-            # The pid keeps a late `forget` of the previous key from dropping this one.
-            supervisor.store(f"{_PREFIX}{number}-{os.getpid()}", number, [reader.fileno()])
+        for start in range(0, len(items), _MESSAGES_PER_PAIR):
+            writer, reader = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
+            with writer, reader:
+                writer.setsockopt(socket.SOL_SOCKET, worker.buffers.option, 4 << 20)
+                with suppress(OSError):  # those that fit are still worth keeping
+                    for fd, data in items[start : start + _MESSAGES_PER_PAIR]:
+                        send_with_fds(writer, data, [fd])
+                # The pid keeps a late `forget` of the previous key from dropping this one.
+                supervisor.store(f"{_PREFIX}{number}-{os.getpid()}-{start}", number, [reader.fileno()])
 
 
 def _undelivered(
@@ -99,6 +106,13 @@ def _local(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
             yield connect.end.program, fd, [*details, connect.end.cookie, connect.finder.arguments()]
         elif worker.programs and (addresses.kind == UNIX or worker.listeners.get(row.cookie) is None):
             yield min(worker.programs), fd, details  # any of this worker's programs leads to its successor
+
+
+def _deferred(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
+    """Yield (program, descriptor, details) for each connection that waits for its client's data."""
+    for fd, (row, addresses, _, _, client) in worker.deferred.held.items():
+        if numbers := [number for number in (row.program, client) if number in worker.programs] or [*worker.programs]:
+            yield numbers[0], fd, [encode_service(row).hex(), encode_addresses(addresses), client]
 
 
 def encode_addresses(addresses: ConnectionAddresses) -> list[Any]:
@@ -129,6 +143,9 @@ def resume(worker: Worker, arrivals: Arrivals, extensions: Sequence[WorkerExtens
             reset(socket_of(fd))
     elif details[0] == _LOCAL:
         _resume_local(worker, fd, *details[1:])
+    elif details[0] == _DEFERRED:
+        row = read_service(bytes.fromhex(details[1]))
+        worker.deferred.hold(row, fd, decode_addresses(details[2]), details[3], idle_seconds(view(fd)))
     elif listener is None:
         reset(socket_of(fd))
     elif details[0] == _ADDRESSES:
