@@ -6,7 +6,7 @@ SHELL := /bin/bash
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-tools test-all \
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
-  coverage differential soak reloads cli-reference python-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
+  coverage differential soak reloads cli-reference python-reference listener-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
   test-example test-agents test-starter test-app-docker docs clean
 
 VENV := .venv
@@ -392,6 +392,10 @@ cli-reference: venv
 # Write docs/reference/python.md from the docstrings of the public Python API.
 python-reference: venv
 	@$(VENV_PYTHON) tools/python_reference.py
+
+# Write docs/reference/listener-options.md from the table of a listener's socket options.
+listener-reference: venv
+	@$(VENV_PYTHON) tools/listener_option_reference.py
 
 # Take the screenshots of docs/guides/observing.md#the-map with the browser tests, and record the README's first example.
 pictures: dev

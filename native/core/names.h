@@ -73,7 +73,7 @@
     CLASS(Listeners) X(_by_cookie) X(_guests) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) X(is_shared) \
         X(inherited) X(name) X(native) X(note_thread) X(number) X(options) X(program) X(real_port_fd) X(row) \
-        X(waiting) X(windows) X(defer_seconds) \
+        X(waiting) X(windows) X(defer_seconds) X(untrapped) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
     CLASS(PendingCalls) X(_free) X(_slots) X(by_thread) \
@@ -125,7 +125,7 @@
         X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \
         X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate) \
         X(CorePlaceholder) X(MAX_HOLD) X(NOT_COPIED) X(blocked_readers) X(finish_hand_over) \
-        X(caches_checks) X(MAX_SLOW_HANDSHAKES) X(REUSES_ADDRESS)
+        X(caches_checks) X(MAX_SLOW_HANDSHAKES) X(REUSES_ADDRESS) X(NOT_PASSED) X(UNTRAPPED_SIZES) X(notice_untrapped)
 
 /* The same for the relay, whose classes are in CLASSES of relay/other_hosts/core_forwarder.py. */
 #define RELAY_LAYOUT(CLASS, X, AT) \

@@ -35,6 +35,7 @@ static bool accept_from_queue(const struct call *call, Object listener, int sock
     int end = dequeue(listener, sock, &addresses);
     if (end < 0)
         return false;
+    notice_untrapped(listener, sock);
     if (!answer_accept(call, NULL, listener, end, &addresses))
         PYTHON(put_back, core.worker, listener, integer(disown(end)), addresses_object(&addresses));
     wake_backlog_waiters(listener);

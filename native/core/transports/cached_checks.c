@@ -7,6 +7,10 @@ enum { ENTRIES = 256 };
 /* Seconds for which a listener's timeout is assumed unchanged, and an acceptor's queue is assumed not to be full. */
 static const double TIMEOUT_LIFETIME = 0.05, DRAIN_LIFETIME = 0.002;
 
+/* How often a listener's untrapped options are read at most, in a period of so many seconds. */
+enum { READS_PER_PERIOD = 16 };
+static const double OPTIONS_PERIOD = 0.02;
+
 static bool is_enabled(void) { return is_true(FINAL(UPKEEP(core.support, caches_checks))); }
 
 static bool has_link(const char *name, uint64_t cookie)
@@ -33,6 +37,23 @@ struct published published_options(uint64_t cookie, long table_version)
         known->options = (struct published){has_link("window", cookie), has_link("defer", cookie)};
     }
     return known->options;
+}
+
+/* Return whether to read a listener's untrapped options. A busy one's are read for the first accepts of each period. */
+bool are_options_due(uint64_t cookie)
+{
+    static struct {
+        uint64_t cookie;
+        double until;
+        int reads;
+    } listeners[ENTRIES];
+    __auto_type known = &listeners[cookie % ENTRIES];
+    if (known->cookie != cookie || now() >= known->until) {
+        known->cookie = cookie;
+        known->until = now() + OPTIONS_PERIOD;
+        known->reads = 0;
+    }
+    return ++known->reads <= READS_PER_PERIOD || !is_enabled();
 }
 
 /* Like is_untimed(), as of a moment ago. Use it only before accepting a connection that poll() has just reported. */

@@ -3,11 +3,30 @@
 
 /* Python copies the options of a listener that has more than this many. */
 enum { MAX_INHERITED = 16 };
+enum { MAX_UNTRAPPED_SIZE = 64 }; /* bytes, for all of those options together */
 
 int accept_flags(const struct call *call) { return call->raw.data.nr == SYS_accept4 ? INT_ARGUMENT(call, 3) : 0; }
 
 /* Return whether the listener has set TCP_DEFER_ACCEPT, and nothing has arrived at the server's socket `end`. */
 bool lacks_awaited_data(Object listener, int end) { return IS(listener, defer_seconds) && !poll_readable(end, 0); }
+
+/* Have Python note the options that the program has changed without a trap. `sock` is a copy of the listener. */
+void notice_untrapped(Object listener, int sock)
+{
+    if (!are_options_due(as_unsigned(GET(listener, cookie))))
+        return;
+    Object sizes = SUPPORT(UNTRAPPED_SIZES);
+    char values[MAX_UNTRAPPED_SIZE];
+    size_t size = 0, known_size;
+    for (Py_ssize_t at = 0; at < length(sizes); at++) {
+        socklen_t room = (socklen_t)(sizeof values - size);
+        checked(getsockopt(sock, SOL_SOCKET, (int)as_int(item(item(sizes, at), 0)), values + size, &room));
+        size += room;
+    }
+    const char *known = as_bytes(GET(listener, untrapped), &known_size);
+    if (size != known_size || memcmp(values, known, size))
+        PYTHON(notice_untrapped, listener, integer(sock));
+}
 
 /* Copy a listener's options to an accepted socket. Return the emulated options to store with it, or NULL. */
 static Object inherit(Object listener, int end, enum kind kind)
@@ -25,18 +44,21 @@ static Object inherit(Object listener, int end, enum kind kind)
     }
     if (!length(options))
         return NULL;
-    options = keep(PyDict_Copy(options));
-    discard(options, TUPLE(integer(IPPROTO_TCP), integer(TCP_DEFER_ACCEPT)));
-    if (kind != UNIX) {
-        Object option, value;
-        for (Py_ssize_t at = 0; PyDict_Next(options, &at, &option, &value);) {
-            size_t size;
-            const char *data = as_bytes(value, &size);
+    Object passed = keep(PyDict_New()), option, value;
+    for (Py_ssize_t at = 0; PyDict_Next(options, &at, &option, &value);) {
+        if (no_exception(PySet_Contains(SUPPORT(NOT_PASSED), option)))
+            continue;
+        store(passed, option, value);
+        size_t size;
+        const char *data = as_bytes(value, &size);
+        if (kind != UNIX)
             option_apply(end, option, data, (socklen_t)size);
-        }
-        set_int_option(end, SOL_SOCKET, SO_PRIORITY, 0); /* IP_TOS sets it, but not by inheritance */
     }
-    return options;
+    if (!length(passed))
+        return NULL;
+    if (kind != UNIX)
+        set_int_option(end, SOL_SOCKET, SO_PRIORITY, 0); /* IP_TOS sets it, but not by inheritance */
+    return passed;
 }
 
 /* Watch an accepted TCP socket, as AcceptedSockets.add() does. Python creates the program's epoll on first use. */
@@ -112,6 +134,8 @@ bool answer_accept(const struct call *call, Object waiter, Object listener, int 
 void give_to_waiter(Object listener, Object waiter, int end, const struct connection_addresses *addresses)
 {
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
+    if (IS(listener, held))
+        notice_untrapped(listener, (int)GET_INT(listener, number));
     bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
     if (!ours || IS(call.program, strays) || IS(waiter, done) || GET(waiter, _timer) != Py_None ||
         !answer_accept(&call, waiter, listener, end, addresses))

@@ -66,6 +66,7 @@ struct published {
     bool window, defer;
 };
 struct published published_options(uint64_t cookie, long table_version);
+bool are_options_due(uint64_t cookie);
 bool was_untimed(int sock, uint64_t cookie);
 bool is_drain_due(int acceptor);
 
@@ -131,6 +132,7 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t 
 
 /* delivery.c */
 int accept_flags(const struct call *);
+void notice_untrapped(Object listener, int sock);
 bool lacks_awaited_data(Object listener, int end);
 bool answer_accept(const struct call *, Object waiter, Object listener, int end, const struct connection_addresses *);
 void give_to_waiter(Object listener, Object waiter, int end, const struct connection_addresses *);

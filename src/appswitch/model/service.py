@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from appswitch.model.address import is_any, is_loopback, is_v4
+from appswitch.model.address import LOOPBACK6, is_any, is_loopback, is_v4
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Tags
 from appswitch.model.states import UP
@@ -46,8 +46,9 @@ class PeerEndpoint(NamedTuple):
 class Service:
     """A TCP listener or a UDP port. Rows are stored as lists, so the order of the fields is fixed.
 
-    `bound` is the address given to bind(): any, loopback or the virtual IP. `dual` means that an IPv6 listener accepts
-    IPv4 too. `alone` means that the program has no identity that others could reach. `state` is from model.states.
+    `bound` is the address given to bind(): any, loopback or the virtual IP. It is loopback too if the listener is bound
+    to the device `lo`. `dual` means that an IPv6 listener accepts IPv4 too.
+    `alone` means that the program has no identity that others could reach. `state` is from model.states.
     `since` is when it began to listen, in Unix time on its own host; all hosts order instances by it. `balance`,
     `transport` and `weight` come from the options of `run`. `version` increases when `real` or `epoch` changes.
 
@@ -98,15 +99,20 @@ class Service:
         """Whether only programs with its virtual IP can reach it: it is on loopback, or has no identity."""
         return self.alone or is_loopback(self.bound)
 
+    @property
+    def _is_on_both_loopbacks(self) -> bool:
+        """Whether it is a dual listener that is bound to `lo`. One that is bound to ::1 itself is never dual."""
+        return self.dual and self.bound == LOOPBACK6
+
     def accepts(self, destination: bytes) -> bool:
         """Return whether a connection to this address would arrive at this listener, by the rules of bind(2)."""
         if not is_any(self.bound):
-            return self.bound == destination
+            return self.bound == destination or (self._is_on_both_loopbacks and is_loopback(destination))
         return self.dual or is_v4(self.bound) == is_v4(destination)
 
     def accepts_family(self, *, v4: bool) -> bool:
         """Return whether IPv4 clients, or else IPv6 clients, can connect to this listener."""
-        return (self.dual and is_any(self.bound)) or is_v4(self.bound) == v4
+        return (self.dual and is_any(self.bound)) or self._is_on_both_loopbacks or is_v4(self.bound) == v4
 
     @property
     def specificity(self) -> int:

@@ -64,7 +64,7 @@ from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.answering import answers, new_descriptors, waiting_calls
 from appswitch.trap.answering.table_waiters import TableWaiters
 from appswitch.trap.answering.wake_ups import WakeUps
-from appswitch.trap.calls import accept, connect, dispatch, instances, listen, wait_for
+from appswitch.trap.calls import accept, connect, dispatch, instances, wait_for
 from appswitch.trap.decisions import CachedDecision, Decisions, EgressPlan, ProgramBalancer, Rotation
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
@@ -74,6 +74,7 @@ from appswitch.trap.inspection.accepted_sockets import AcceptedSockets
 from appswitch.trap.inspection.epoll_records import EpollRecords
 from appswitch.trap.inspection.epolls_by_reader import EpollsByReader
 from appswitch.trap.inspection.failover_clients import FailoverClients
+from appswitch.trap.listeners import listener_options
 from appswitch.trap.listeners.accepting import BlockedAccepts
 from appswitch.trap.listeners.deferred import DeferredConnections
 from appswitch.trap.listeners.listeners import Listeners
@@ -147,7 +148,9 @@ NOT_COPIED = sockets.NOT_COPIED
 RECEIVE_BUFFER = SOL_SOCKET, SO_RCVBUF
 REUSES_ADDRESS = SOL_SOCKET, SO_REUSEADDR, (1).to_bytes(4, "little")  # as in `Listener.inherited`
 SEND_BUFFER = handoff.SEND_BUFFER
-MIN_TIMEOUT = listen.MIN_TIMEOUT
+MIN_TIMEOUT = listener_options.MIN_TIMEOUT
+NOT_PASSED = listener_options.NOT_PASSED
+UNTRAPPED_SIZES = listener_options.UNTRAPPED_SIZES
 TCP_ONLY = unix.TCP_ONLY
 
 acceptor_for = acceptors.acceptor_for
@@ -167,6 +170,7 @@ pattern = lru_cache(maxsize=4096)(connection.pattern)
 prepare_egress = egress_plans.prepare
 record_egress = egress_plans.record
 wait_for_egress = egress_plans.wait
+notice_untrapped = listener_options.notice_untrapped
 put_back = accept.put_back
 queued_answers = answers.queued
 deliver_established = accept.deliver_established

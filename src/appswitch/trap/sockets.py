@@ -20,9 +20,10 @@ from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.libc import libc
 from appswitch.linux.sockets import sockopt
-from appswitch.linux.sockets.sockopt import SO_GENERIC, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, SO_REUSEADDR
+from appswitch.linux.sockets.sockopt import SO_REUSEADDR
 from appswitch.model.address import is_v4, pack
 from appswitch.model.service import Service
+from appswitch.model.serving.listener_option_table import ON_UNIX, keys_with
 from appswitch.table.connections.ends import Options
 from appswitch.trap.answering.waiting_calls import WaitingCall
 
@@ -30,7 +31,7 @@ _MAX_CACHED_THREADS = 256
 #: The maximum number of clients whose admission is cached for one listener.
 _MAX_ADMITTED = 1024
 #: Trapped options that a Unix socket supports itself, so that they need only be copied.
-SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_GENERIC)}
+SUPPORTED_BY_UNIX = keys_with(ON_UNIX)
 #: getsockopt() returns twice the value that was set (socket(7)).
 DOUBLED_OPTIONS = {(SOL_SOCKET, sockopt.SO_SNDBUF), (SOL_SOCKET, sockopt.SO_RCVBUF)}
 #: These name a device in the program's namespace, but the replacement may belong to the host's.
@@ -109,6 +110,7 @@ class Listener:
     holder: tuple[int, int] = (0, -1)  # the process and number of the descriptor that was replaced, if known
     options: Options = field(default_factory=dict)  # the TCP options that we emulate
     inherited: list[tuple[int, int, bytes]] = field(default_factory=list)  # (level, name, value) for accepted sockets
+    untrapped: bytes = b""  # the values of `listener_options.UNTRAPPED_SIZES` that `inherited` is up to date with
     waiting: dict[int, WaitingCall] = field(default_factory=dict)  # the threads blocked in accept(), oldest first
     acceptor: Acceptor | None = None  # accepts at the real port
     previous_acceptor: Acceptor | None = None  # accepts at the old real port, while a cluster moves to WireGuard

@@ -16,7 +16,7 @@ from .programs import Program
 
 pytestmark = pytest.mark.extended
 
-RESET, ON = "0100000000000000", "01000000"
+RESET = "0100000000000000"
 SERVER: Program = [[0, "socket", 1, "v4", False], [0, "bind", 1, "own", None], [0, "listen", 1, 4]]
 CLIENT: Program = [[0, "socket", 2, "v4", False], [0, "connect", 2, "own", 1]]
 PAIR: Program = [*SERVER, *CLIENT, [0, "accept", 1, 3, 0]]
@@ -41,7 +41,6 @@ SHOWN: dict[str, Program] = {
     "disconnected": PAIR + at("disconnect", 2) + at("recv", 2, 1, 0) + at("recv", 2, 1, 0),
     "shut_unasked": SERVER + CALLER + at("connect", 2, "own", 1) + at("shutdown", 2, 0) + at("connect", 2, "own", 1),
     "shut_listener": SERVER + at("shutdown", 1, 0) + at("poll", 1),
-    "listener_late": SERVER + at("setsockopt", 1, 1, 9, ON) + PAIR[3:] + at("getsockopt", 3, 1, 9, 4),
     "edge": SERVER
     + CALLER
     + at("epoll_create", 5)

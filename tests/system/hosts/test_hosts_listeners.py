@@ -254,3 +254,64 @@ def test_connections_beyond_the_limit_are_not_deferred(hosts, actor_on, tmp_path
     assert server("take(l)[0].recv(9).decode()") == "first"
     client("fifth = call('web', 80)")
     assert server("events(l, select.POLLIN, 0.2)") == 0
+
+
+BIND_TO_LO = "l.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'lo')"
+
+
+def assert_is_on_loopback(site):
+    wait_until(lambda: site.connect("outside") == "ECONNREFUSED", "a refusal")
+    assert site.server("l.getsockname()") == ["0.0.0.0", 80]
+    assert site.server("l.getsockopt(SOL_SOCKET, SO_BINDTODEVICE, 16).decode()") == "lo\0"
+    assert site.server.errno("call('127.0.0.1', 80)") is None
+
+
+@pytest.mark.security
+@pytest.mark.parametrize("way", WAYS[1:])
+def test_a_listener_that_is_bound_to_lo_is_on_loopback(web, way):
+    site = web(way, BIND_TO_LO)
+    assert site.connect("outside") == "ECONNREFUSED"
+    assert_is_on_loopback(site)
+    site.server(f"{STOPS['disconnect']}; l.listen()")
+    site.await_rows(1)
+    assert_is_on_loopback(site)
+    site.server("l.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'')")
+    wait_until(lambda: site.connect("outside") is None, "a connection")
+    site.server("l.setsockopt(SOL_SOCKET, 62, 1)")  # SO_BINDTOIFINDEX
+    assert_is_on_loopback(site)
+
+
+@pytest.mark.security
+def test_a_dual_listener_on_lo_has_both_loopbacks_also_after_an_upgrade(lab, actor_on):
+    server, sibling, other = actor_on(lab[0], "dual"), actor_on(lab[0], "dual"), actor_on(lab[0])
+    server(f"l = socket(AF_INET6); {BIND_TO_LO}; l.bind(('::', 80)); l.listen(); greet(l, 'hello')")
+    for is_upgraded in (False, True):
+        if is_upgraded:
+            lab[0].control("up", "--upgrade")
+        assert sibling("[outcome(host, 80) for host in ('127.0.0.1', '::1')]") == ["hello"] * 2
+        assert other("outcome('dual', 80)") == "ECONNREFUSED"
+        assert server("l.getsockname()[0]") == "::"
+
+
+RESTRICTIONS = {
+    "IP_MINTTL": "l.setsockopt(IPPROTO_IP, 21, 2)",
+    "a socket filter": (
+        "code = ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0));"
+        "l.setsockopt(SOL_SOCKET, 26, struct.pack('HP', 1, ctypes.addressof(code)))"
+    ),
+    "a device other than lo": "l.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'as0')",
+}
+
+
+@pytest.mark.security
+@pytest.mark.parametrize("is_late", [False, True], ids=["before_listen", "after_listen"])
+@pytest.mark.parametrize("restriction", RESTRICTIONS)
+def test_another_restriction_is_warned_of_and_stops_no_server(web, restriction, is_late):
+    site = web("same_host", "l.setsockopt(IPPROTO_IP, 21, 0)" if is_late else RESTRICTIONS[restriction])
+    if is_late:
+        assert "keeps no client" not in site.server.program.errors()
+        site.server(RESTRICTIONS[restriction])
+    warning = f"appswitch: {restriction} on port 80 keeps no client from connecting"
+    wait_until(lambda: warning in site.server.program.errors(), lambda: str(site.server.program))
+    assert site.connect("client") is None
+    site.await_queued()

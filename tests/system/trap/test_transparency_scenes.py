@@ -77,7 +77,6 @@ DIFFERENCES = {
     "reset_asked_for_before_a_read": "",
     "connect_waiting_for_a_listener_that_closes": "Connection reset by peer",
     "listener_read_and_written": ["EINVAL", "ENOTCONN"],
-    "options_of_a_listener_set_late": [0, False],
     "bytes_that_are_left": ["ENOPROTOOPT", []],
     "a_program_that_shares_out": ["ENOPROTOOPT", "ENOPROTOOPT"],
     "accept_with_timeout_and_restart": "fd",

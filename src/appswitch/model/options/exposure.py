@@ -64,7 +64,7 @@ class PublishedSocket(NamedTuple):
             return False
         if is_loopback(row.bound):
             address = pack(self.address)
-            return is_loopback(address) and row.bound in (address, loopback_like(address))
+            return is_loopback(address) and (row.accepts(address) or row.accepts(loopback_like(address)))
         return row.accepts_family(v4=":" not in self.address)
 
     def select(self, rows: Iterable[Service]) -> list[Service]:

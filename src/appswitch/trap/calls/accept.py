@@ -26,9 +26,10 @@ from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.answering import answers, new_descriptors
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
-from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
+from appswitch.trap.calls.listen import adopt
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
 from appswitch.trap.listeners import foreign_listeners
+from appswitch.trap.listeners.listener_options import MIN_TIMEOUT, NOT_PASSED, notice_untrapped
 from appswitch.trap.listeners.listeners import is_replacement
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, apply_options
@@ -36,7 +37,6 @@ from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 VALID_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-_DEFER_ACCEPT = (socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)  # the one option that is not inherited
 #: Seconds before a retry when no descriptor was available for a connection.
 _RETRY_DELAY = 0.1
 #: The maximum number of calls on one listener that are served before other events.
@@ -82,6 +82,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
         except ShutDown:
             raise Failure(errno.EINVAL) from None
         if dequeued is not None:
+            notice_untrapped(listener, sock.fileno())
             if not _answer_accept(worker, program, call, flags, listener, *dequeued):
                 put_back(worker, listener, *dequeued)
             worker.backlog_waiters.wake_one(listener.cookie)
@@ -232,12 +233,10 @@ def inherit(listener: Listener, server_fd: int, kind: int) -> Options:
         sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, END_AT_CLOSE)
     for level, name, value in listener.inherited:
         sock.setsockopt(level, name, value)
-    options = listener.options.copy()
-    if options:
-        options.pop(_DEFER_ACCEPT, None)
-        if kind != UNIX:
-            apply_options(sock, options)
-            sock.setsockopt(SOL_SOCKET, socket.SO_PRIORITY, 0)  # IP_TOS sets it, but not by inheritance
+    options = {key: value for key, value in listener.options.items() if key not in NOT_PASSED}
+    if options and kind != UNIX:
+        apply_options(sock, options)
+        sock.setsockopt(SOL_SOCKET, socket.SO_PRIORITY, 0)  # IP_TOS sets it, but not by inheritance
     return options
 
 

@@ -64,8 +64,7 @@ def set_linger(worker: Worker, program: TrappedProgram, call: Call) -> None:
 
 def _set_inherited(worker: Worker, listener: Listener, value: bytes) -> None:
     """Make accepted sockets inherit the value. Those that are to reset use TCP, as if it were set before listen()."""
-    others = [option for option in listener.inherited if option[:2] != (SOL_SOCKET, SO_LINGER)]
-    listener.inherited = [*others, (SOL_SOCKET, SO_LINGER, value)]
+    listener_options.set_inherited(listener, SOL_SOCKET, SO_LINGER, value)
     if listener.native >= 0:
         view(listener.native).setsockopt(SOL_SOCKET, SO_LINGER, value)  # for a successor of the program
     listener_options.persist(listener)

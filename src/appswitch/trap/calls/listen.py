@@ -15,7 +15,6 @@ import errno
 import fcntl
 import os
 import socket
-import struct
 import time
 from contextlib import closing
 from functools import partial
@@ -23,7 +22,6 @@ from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKE
 
 from appswitch.linux.process import credentials, pidfd
 from appswitch.linux.sockets import sockaddr
-from appswitch.linux.sockets.sockopt import SO_PRIORITY
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.refusal_lease import ServicePort
@@ -35,7 +33,8 @@ from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.inspection import socket_holders
 from appswitch.trap.inspection.namespaces import is_of_host
 from appswitch.trap.inspection.socket_holders import Descriptor
-from appswitch.trap.listeners import listen_barrier, listener_options, shared_listeners, visible_listeners
+from appswitch.trap.listeners import listen_barrier, listener_options, restrictions, shared_listeners, visible_listeners
+from appswitch.trap.listeners.listener_options import MIN_TIMEOUT, NOT_PASSED
 from appswitch.trap.options import TCP
 from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -46,17 +45,6 @@ from appswitch.trap.worker import Worker
 _RESET_ON_CLOSE = (SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
 #: The value for a negative backlog, which the kernel limits to net.core.somaxconn.
 _UNLIMITED = 0x7FFFFFFF
-
-
-def _one_tick() -> bytes:
-    with socket.socket(socket.AF_UNIX) as sock:
-        sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", 0, 1))
-        return sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
-
-
-#: An SO_RCVTIMEO of one tick, set on every listener that has no timeout of its own. If another process empties the
-#: queue between the worker's poll() and accept(), the worker blocks no longer than that.
-MIN_TIMEOUT = _one_tick()
 
 
 def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -167,12 +155,13 @@ def _replace_by_listener(
         unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:
             fcntl.fcntl(unix_listener.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
+        touched = program.touched.get(cookie_of(sock), ())
         options = program.touched_options(cookie_of(sock), sock)
         inherited = listener_options.take_inherited(sock, options)
         inherited = [
             (level, name, value)
             for level, name, value in inherited
-            if _try_set(unix_listener, level, name, value) and name != SO_PRIORITY
+            if _try_set(unix_listener, level, name, value) and (level, name) not in NOT_PASSED
         ]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         unix_listener.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else MIN_TIMEOUT)
@@ -184,6 +173,9 @@ def _replace_by_listener(
         listener.options, listener.inherited = options, inherited
         listener.has_chosen_port = worker.pending_binds.recent_ports.get((row.vip, port)) == listener.native_cookie
         try:
+            listener.untrapped = listener_options.read_untrapped(unix_listener)
+            restrictions.show_device(listener, unix_listener, sock.getsockopt(*restrictions.DEVICE_INDEX))
+            restrictions.review(worker, program, listener, sock, touched)
             inode = os.fstat(held.fileno()).st_ino
             other_holder = None if is_single else _other_holder(program, call, held, inode)
             if other_holder is not None and held is sock:
@@ -240,7 +232,7 @@ def new_row(
         program=program.number,
         name=identity.name,
         tags=identity.tags,
-        bound=address,
+        bound=restrictions.reachable_address(native, address),
         dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
         listener=listener_path(instance),
         real=("", 0),  # the host's address and port for other hosts, once that port is open
@@ -256,7 +248,7 @@ def new_row(
 
 def new_listener(row: Service, native: Borrowed, family: int) -> Listener:
     """Return the record of a new listener. It has its own copy of `native`."""
-    name = row.bound, row.port
+    name = name_of(native)
     return Listener(row.cookie, cookie_of(native), row.program, family, name, row, os.dup(native.fileno()))
 
 

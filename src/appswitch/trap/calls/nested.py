@@ -29,9 +29,9 @@ from appswitch.trap.answering import new_descriptors
 from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.calls import landlock, restarts
 from appswitch.trap.calls.accept import VALID_FLAGS, flags_of
-from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
+from appswitch.trap.listeners.listener_options import MIN_TIMEOUT
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE, acting_as
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import name_of

@@ -19,6 +19,7 @@ from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
 from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.serving.listener_option_table import BY_KEY
 from appswitch.model.states import UP
 from appswitch.peer import handoff
 from appswitch.peer.tcp import state_of
@@ -35,9 +36,9 @@ from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.calls import dont_fragment, restarts, stopped_listeners
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.linger import set_linger
-from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank
-from appswitch.trap.listeners import listener_options
+from appswitch.trap.listeners import listener_options, restrictions
+from appswitch.trap.listeners.listener_options import MIN_TIMEOUT, NOT_PASSED
 from appswitch.trap.listeners.listeners import is_replacement
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -57,6 +58,7 @@ _ERROR, _DOMAIN = (SOL_SOCKET, sockopt.SO_ERROR), (SOL_SOCKET, SO_DOMAIN)
 _REUSEADDR, _ACCEPTCONN = (SOL_SOCKET, sockopt.SO_REUSEADDR), (SOL_SOCKET, sockopt.SO_ACCEPTCONN)
 _NODELAY, _INFO = (IPPROTO_TCP, socket.TCP_NODELAY), (IPPROTO_TCP, socket.TCP_INFO)
 _TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
+_INQ = (IPPROTO_TCP, sockopt.TCP_INQ)
 _FASTOPEN_CONNECT = (IPPROTO_TCP, sockopt.TCP_FASTOPEN_CONNECT)
 REUSEPORT = {(SOL_SOCKET, name) for name in sockopt.REUSEPORT_PROGRAMS}
 
@@ -69,15 +71,7 @@ _DEVICES = (b"", b"lo", DEVICE.encode())
 _NETFILTER_IP = 64
 _NETFILTER_IPV6 = {64, 65, 68, 69, 80}
 #: Options that a Unix socket cannot emulate, with the errno that makes programs fall back (ENOENT for kTLS).
-_UNSUPPORTED = {
-    (IPPROTO_TCP, sockopt.TCP_ULP): errno.ENOENT,
-    (IPPROTO_TCP, sockopt.TCP_REPAIR): errno.EPERM,
-    (IPPROTO_TCP, sockopt.TCP_MD5SIG): errno.ENOPROTOOPT,
-    (IPPROTO_TCP, sockopt.TCP_MD5SIG_EXT): errno.ENOPROTOOPT,
-    (IPPROTO_TCP, sockopt.TCP_INQ): errno.ENOPROTOOPT,
-    **{(IPPROTO_TCP, name): errno.ENOPROTOOPT for name in range(sockopt.TCP_AO_FIRST, sockopt.TCP_AO_LAST + 1)},
-    **dict.fromkeys(REUSEPORT, errno.ENOPROTOOPT),
-}
+_UNSUPPORTED = {key: option.refusal for key, option in BY_KEY.items() if option.refusal}
 
 
 class _Emulated(NamedTuple):
@@ -98,6 +92,9 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _LINGER:
         set_linger(worker, program, call)
         return
+    if (level, name) in restrictions.FILTERS:
+        _attach_filter(worker, program, call)
+        return
     if (level, name) == _FASTOPEN_CONNECT and _emulate_fast_open(program, call):
         program.reply(call)
         return
@@ -109,16 +106,22 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     family, listening, options, cookie = emulated
     if (level, name) in _UNSUPPORTED:
         raise Failure(_UNSUPPORTED[level, name])
+    if (level, name) == _INQ and not listening:  # a listener passes it to its TCP connections
+        raise Failure(errno.ENOPROTOOPT)
     if is_netfilter(level, name):
         raise Failure(errno.EPERM)
     if length < 0:
         raise Failure(errno.EINVAL)
     value = program.read_value(call, call.a3, min(length, MAX_OPTION_SIZE))
+    listener = worker.listeners.known(cookie)
+    if listener is not None and (level, name) in _BINDING:
+        with program.socket_of(call) as sock:
+            restrictions.bind_to_device(worker, program, listener, sock, name, value)
+        program.reply(call)
+        return
     if (level, name) in SUPPORTED_BY_UNIX:
-        listener = worker.listeners.known(cookie)
-        if listener is not None and name != SO_PRIORITY:
-            others = [option for option in listener.inherited if option[:2] != (level, name)]
-            listener.inherited = [*others, (level, name, value)]
+        if listener is not None and (level, name) not in NOT_PASSED:
+            listener_options.set_inherited(listener, level, name, value)
             listener_options.persist(listener)
         program.proceed(call)
         return
@@ -141,9 +144,19 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
             with program.socket_of(call) as sock:
                 sock.setsockopt(SOL_SOCKET, SO_PRIORITY, _PRIORITY_OF_TOS[(effective[0] & 0x1E) >> 1])
         _store(worker, cookie, options, (level, name), effective)
-        if (level, name) in listener_options.PUBLISHED and (listener := worker.listeners.known(cookie)):
-            worker.listeners.republish_options(listener)
+    if listener is not None and (level, name) in listener_options.PUBLISHED:
+        worker.listeners.republish_options(listener)
+    if listener is not None and (level, name) in restrictions.RESTRICTING:
+        restrictions.note_option(worker, program, listener, (level, name))
     program.reply(call)
+
+
+def _attach_filter(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Leave a socket filter to the kernel, whatever the socket's namespace, and warn if that is a listener."""
+    with program.socket_of(call) as sock:
+        if (listener := worker.listeners.of(cookie_of(sock), sock)) is not None:
+            restrictions.warn(worker, program, listener, "a socket filter")
+    program.proceed(call)
 
 
 def _emulate_fast_open(program: TrappedProgram, call: Call) -> bool:

@@ -15,14 +15,16 @@ from socket import AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPV6_V6ONLY, SO_REUSEADDR
 
 from appswitch.linux import libc
 from appswitch.linux.isolation import other_namespace
-from appswitch.linux.sockets.sockopt import IP_BIND_ADDRESS_NO_PORT, SO_BINDTOIFINDEX
+from appswitch.linux.sockets.sockopt import IP_BIND_ADDRESS_NO_PORT, LOOPBACK_INDEX
 from appswitch.linux.sockets.view import View, release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_any
 from appswitch.peer import handoff
 from appswitch.trap.addresses.link_local import encode_name
+from appswitch.trap.listeners import listener_options
+from appswitch.trap.listeners.restrictions import DEVICE_INDEX
 from appswitch.trap.program import Borrowed, TrappedProgram, as_int, cookie_of
-from appswitch.trap.sockets import Listener, apply_options, temporary_option
+from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options, temporary_option
 from appswitch.trap.transports.attempt import CLOSED_PORT
 from appswitch.trap.worker import Worker
 
@@ -33,6 +35,7 @@ def is_stopped(unix_listener: Borrowed) -> bool:
 
 def stop(worker: Worker, listener: Listener, unix_listener: Borrowed) -> None:
     """Stop a listener, and reset the clients in its queue. If it is another worker's, that one removes its row."""
+    listener_options.notice_untrapped(listener, unix_listener.fileno())
     unix_listener.shutdown(socket.SHUT_RDWR)
     worker.listeners.shutdowns.reset_queue(unix_listener.fileno())
     if worker.listeners.get(listener.cookie) is listener:
@@ -81,7 +84,6 @@ def next_socket(worker: Worker, program: TrappedProgram, listener: Listener) -> 
     with other_namespace.socket_beside(listener.native, listener.family) as sock:
         owner = os.fstat(listener.native)
         os.fchown(sock.fileno(), owner.st_uid, owner.st_gid)  # SO_REUSEPORT compares the users
-        sock.setsockopt(SOL_SOCKET, SO_BINDTOIFINDEX, native.getsockopt(SOL_SOCKET, SO_BINDTOIFINDEX))
         if listener.family == AF_INET6:
             sock.setsockopt(IPPROTO_IPV6, IPV6_V6ONLY, native.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY))
         if not is_any(listener.name[0]):
@@ -96,9 +98,12 @@ def pass_options(program: TrappedProgram, dropped: Listener, sock: View) -> None
     """Set a dropped listener's options on its next socket, as if the program had set them there."""
     sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)  # dropping the listener has set it
     apply_options(sock, dropped.options)
+    if dropped.options.get(DEVICE_INDEX) == LOOPBACK_INDEX.to_bytes(4, "little"):
+        sock.setsockopt(*DEVICE_INDEX, LOOPBACK_INDEX)
     for level, name in dropped.options:
         program.touch(cookie_of(sock), level, name)
     for level, name, value in dropped.inherited:
         with suppress(OSError):  # the program was allowed to set it, but this process is not
             sock.setsockopt(level, name, value)
-            program.touch(cookie_of(sock), level, name)
+            if (level, name) in SUPPORTED_BY_UNIX:  # the others are read from every socket
+                program.touch(cookie_of(sock), level, name)

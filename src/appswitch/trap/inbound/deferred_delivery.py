@@ -1,4 +1,4 @@
-"""Queues a connection that has waited for its client's data (`listeners.deferred`), or passes it to another listener."""
+"""Queues a connection that has waited for its client's data (`listeners.deferred`), if need be at another listener."""
 
 from __future__ import annotations
 

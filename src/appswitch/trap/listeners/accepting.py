@@ -14,6 +14,7 @@ from typing import Final
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.answering.waiting_calls import PendingCalls, WaitingCall
 from appswitch.trap.events import Events
+from appswitch.trap.listeners import listener_options
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
 
@@ -108,6 +109,7 @@ class BlockedAccepts:
         """Remove and return the oldest call that still waits on this listener. The caller must answer it."""
         if not self.has_waiters(listener):
             return None
+        listener_options.notice_untrapped(listener, listener.number)
         waiter = listener.waiting.pop(next(iter(listener.waiting)))
         self.release(listener)
         return waiter

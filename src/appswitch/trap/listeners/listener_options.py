@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import socket
+import struct
 from contextlib import suppress
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
 from typing import Any
@@ -23,18 +24,28 @@ from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
 from appswitch.linux.sockets.view import View, view
 from appswitch.model.service import Service
+from appswitch.model.serving.listener_option_table import BY_KEY, PASSED, UNTRAPPED, keys_with
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import Options
 from appswitch.trap.program import read_options
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
 
-#: Options that accepted sockets inherit, as (level, name, size in bytes). All zeros is their default.
-_INHERITED = (
-    (SOL_SOCKET, socket.SO_KEEPALIVE, 4),
-    (SOL_SOCKET, socket.SO_LINGER, 8),
-    (SOL_SOCKET, socket.SO_RCVTIMEO, 16),
-    (SOL_SOCKET, socket.SO_SNDTIMEO, 16),
-)
+
+def _one_tick() -> bytes:
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", 0, 1))
+        return sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
+
+
+#: An SO_RCVTIMEO of one tick, set on every listener that has no timeout of its own. If another process empties the
+#: queue between the worker's poll() and accept(), the worker blocks no longer than that.
+MIN_TIMEOUT = _one_tick()
+#: The options of a listener that accepted sockets do not get.
+NOT_PASSED = frozenset(BY_KEY) - keys_with(PASSED)
+#: The options at SOL_SOCKET that are set without a trap, each with its size in bytes. All zeros is their default.
+UNTRAPPED_SIZES = tuple((name, 4 if name == socket.SO_KEEPALIVE else 16) for _, name in sorted(keys_with(UNTRAPPED)))
+#: The options that are read from every new listener, in the same form.
+_INHERITED = ((socket.SO_LINGER, 8), *UNTRAPPED_SIZES)
 #: The kernel does not report which options were set, so these are compared with those of a new socket.
 _COMPARED = {
     *((SOL_SOCKET, name) for name in (SO_REUSEADDR, socket.SO_REUSEPORT, SO_OOBINLINE, SO_RCVLOWAT)),
@@ -58,9 +69,41 @@ def take_inherited(sock: View, options: Options) -> list[tuple[int, int, bytes]]
 
     Those of `options` that a Unix socket supports are moved to the result.
     """
-    values = ((level, name, sock.getsockopt(level, name, size)) for level, name, size in _INHERITED)
+    values = ((SOL_SOCKET, name, sock.getsockopt(SOL_SOCKET, name, size)) for name, size in _INHERITED)
     inherited = [(level, name, value) for level, name, value in values if any(value)]
     return inherited + [(*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)]
+
+
+def set_inherited(listener: Listener, level: int, name: int, value: bytes) -> None:
+    """Give this value to the sockets that are accepted from now on. The caller must `persist` it."""
+    listener.inherited = [
+        *(option for option in listener.inherited if option[:2] != (level, name)),
+        (level, name, value),
+    ]
+
+
+def read_untrapped(unix_listener: View) -> bytes:
+    return b"".join([unix_listener.getsockopt(SOL_SOCKET, name, size) for name, size in UNTRAPPED_SIZES])
+
+
+def notice_untrapped(listener: Listener, fd: int) -> None:
+    """Note the options that the program has set without a trap on its Unix listener, of which `fd` is a copy."""
+    try:
+        values = read_untrapped(view(fd))
+    except OSError:  # no descriptor is free for the view, so the next accept() tries again
+        return
+    if values == listener.untrapped:
+        return
+    listener.untrapped, before = values, listener.inherited
+    for name, size in UNTRAPPED_SIZES:
+        value, values = values[:size], values[size:]
+        if (name, value) == (socket.SO_RCVTIMEO, MIN_TIMEOUT):
+            value = bytes(size)
+        current = next((option[2] for option in before if option[:2] == (SOL_SOCKET, name)), bytes(size))
+        if value != current:
+            set_inherited(listener, SOL_SOCKET, name, value)
+    if listener.inherited is not before:
+        persist(listener)
 
 
 def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:

@@ -1,6 +1,6 @@
 """Passes the connections that a worker has accepted, but not yet delivered, to the worker that replaces it.
 
-They travel in the buffer of socket pairs, separate for each program, which the supervisor holds. Reading removes them, so
+They travel in the buffers of each program's socket pairs, which the supervisor holds. Reading removes them, so
 each is delivered once, and no copy stays behind to delay its close.
 """
 

@@ -25,7 +25,7 @@ from appswitch.linux.process import pidfd, procmem
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.registers import Registers
 from appswitch.trap.answering.waiting_calls import deadline_of
-from appswitch.trap.calls.listen import MIN_TIMEOUT
+from appswitch.trap.listeners.listener_options import MIN_TIMEOUT
 from appswitch.trap.program import as_int
 
 #: Results that only the kernel sees. After a handler, it restarts the call if that has SA_RESTART, or in any case.

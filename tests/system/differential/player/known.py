@@ -18,7 +18,6 @@ DIFFERENCES: dict[str, tuple[tuple[str, ...], str]] = {
     "disconnected": ((UNIX,), "after connect(AF_UNSPEC), data calls tell of an end instead of ENOTCONN"),
     "shut_unasked": ((UNIX,), "shutdown() before connect() has succeeded is forgotten, or the next one gives 0"),
     "shut_listener": ((UNIX, TCP), "poll reports a listener that has stopped as readable"),
-    "listener_late": ((UNIX, TCP), "four options that are set on a listener are not inherited by what it accepts"),
     "edge": ((UNIX,), "EPOLLET reports again after the peer's read, accept() or SHUT_RD, and not after SO_SNDBUF"),
     "refused_name": ((UNIX, TCP), "after a refused connect() getsockname() may tell a loopback address"),
     "rebind": ((UNIX, TCP), "a port that connections use may be bound again"),

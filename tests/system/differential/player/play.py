@@ -14,7 +14,6 @@ _NOBODY = 9
 """A port where nobody listens."""
 _SO_SNDBUF, _SO_LINGER, _IPV6_V6ONLY = (1, 7), (1, 13), (41, 26)
 _RESET = "0100000000000000"
-_INHERITED_EARLY = {9, 13, 20, 21}  # SO_KEEPALIVE, SO_LINGER, SO_RCVTIMEO, SO_SNDTIMEO
 _WAITALL, _PEEK, _DONTWAIT = 0x100, 2, 0x40
 _NONBLOCK = socket.SOCK_NONBLOCK
 _EPOLL_CTL_DEL = 2
@@ -388,8 +387,6 @@ class Play:
 
     def _setsockopt(self, process: _Process, slot: int, level: int, name: int, value: str) -> Any:
         file = self.file(process, slot)
-        late = file.state == "listening" and level == 1 and name in _INHERITED_EARLY
-        self.without("listener_late", late)
         self.without("over", file.over and (level, name) == _IPV6_V6ONLY)
         aborts = (level, name) == _SO_LINGER and value == _RESET
         self.without("linger_late", aborts and file.peer is not None)

@@ -57,21 +57,6 @@ def listener_read_and_written() -> object:
 
 
 @scene
-def options_of_a_listener_set_late() -> object:
-    """Three options are inherited as they were when listen() was called."""
-    server = listening()
-    server.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval(100))
-    client = socket.create_connection(server.getsockname())
-    accepted, _ = server.accept()
-    client.close()
-    return [
-        accepted.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE),
-        accepted.getsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, 16) == timeval(100),
-    ]
-
-
-@scene
 def bytes_that_are_left() -> object:
     """TCP_INQ, set on a connection."""
     client, server = pair()

@@ -775,6 +775,21 @@ def child_stops_a_listener_of_its_parent() -> object:
 
 
 @scene
+def options_change_while_accept_waits() -> object:
+    server, found = listening(), []
+    for is_on in (1, 0):
+        with thread(lambda: server.accept()[0]) as answer:
+            select.select([], [], [], 0.05)
+            server.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, is_on)
+            server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeval(100 * is_on))
+            client = connect(server)
+        with client, answer[0] as accepted:
+            names = socket.SO_KEEPALIVE, socket.SO_SNDTIMEO, socket.SO_RCVTIMEO
+            found.append([accepted.getsockopt(socket.SOL_SOCKET, name, 16).hex() for name in names])
+    return found
+
+
+@scene
 def receive_timeout() -> object:
     server = listening()
     server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval(0.12))

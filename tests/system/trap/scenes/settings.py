@@ -120,14 +120,6 @@ def defaults_of_v6() -> object:
     return found
 
 
-def differing_in_general(level: int, name: int) -> bool:
-    """Set on a listener after listen(), these are not taken over by what it accepts (see differences.py)."""
-    return level == SOL_SOCKET and name in LATE
-
-
-LATE = (socket.SO_KEEPALIVE, socket.SO_RCVTIMEO, socket.SO_SNDTIMEO)
-
-
 def each_set(stage: str) -> dict[str, object]:
     """Each option set alone, at a stage; what setting says and what both ends and the listener say then."""
     found: dict[str, object] = {}
@@ -150,8 +142,6 @@ def each_set(stage: str) -> dict[str, object]:
         asked = [ask(sock, level, name) for sock in (client, server, listener)]
         if stage == "listener" and (level, name) == (SOL_SOCKET, socket.SO_SNDBUF):
             del asked[0]  # the client's is the kernel's own affair
-        if stage == "listener" and differing_in_general(level, name):
-            del asked[1]
         client.sendall(b"still")
         server.settimeout(LIMIT)
         got = server.recv(10)[-5:]
