@@ -15,7 +15,7 @@
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
         X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) X(peer_ports) X(core_placeholders) \
         X(deferred) \
-    CLASS(DeferredConnections) X(hold) X(hold_if_idle) X(takes) \
+    CLASS(DeferredConnections) X(hold_packed) X(hold_if_idle) X(takes) \
     CLASS(PeerPorts) X(assign) \
     CLASS(GateDialer) X(splice) \
     CLASS(PendingInstalls) X(_map) \

@@ -7,9 +7,9 @@ enum { ENTRIES = 256 };
 /* Seconds for which a listener's timeout is assumed unchanged, and an acceptor's queue is assumed not to be full. */
 static const double TIMEOUT_LIFETIME = 0.05, DRAIN_LIFETIME = 0.002;
 
-/* How often a listener's untrapped options are read at most, in a period of so many seconds. */
-enum { READS_PER_PERIOD = 16 };
-static const double OPTIONS_PERIOD = 0.02;
+/* Some checks of a busy listener are made only for its first connections in each period of so many seconds. */
+enum { CHECKS_PER_PERIOD = 16 };
+static const double BUSY_PERIOD = 0.05;
 
 static bool is_enabled(void) { return is_true(FINAL(UPKEEP(core.support, caches_checks))); }
 
@@ -39,22 +39,34 @@ struct published published_options(uint64_t cookie, long table_version)
     return known->options;
 }
 
-/* Return whether to read a listener's untrapped options. A busy one's are read for the first accepts of each period. */
+struct pace {
+    uint64_t cookie;
+    double until;
+    int uses;
+};
+
+/* Count a use of a listener, and return whether it is past the first few of the current period. */
+static bool is_busy(struct pace *listeners, uint64_t cookie)
+{
+    struct pace *known = &listeners[cookie % ENTRIES];
+    if (known->cookie != cookie || now() >= known->until)
+        *known = (struct pace){cookie, now() + BUSY_PERIOD, 0};
+    return ++known->uses > CHECKS_PER_PERIOD && is_enabled();
+}
+
+/* Return whether to read a listener's untrapped options for this accept(). */
 bool are_options_due(uint64_t cookie)
 {
-    static struct {
-        uint64_t cookie;
-        double until;
-        int reads;
-    } listeners[ENTRIES];
-    __auto_type known = &listeners[cookie % ENTRIES];
-    if (known->cookie != cookie || now() >= known->until) {
-        known->cookie = cookie;
-        known->until = now() + OPTIONS_PERIOD;
-        known->reads = 0;
-    }
-    return ++known->reads <= READS_PER_PERIOD || !is_enabled();
+    static struct pace listeners[ENTRIES];
+    return !is_busy(listeners, cookie);
 }
+
+static struct pace deferring[ENTRIES];
+
+/* Return whether Python has lately taken many connections for a listener with TCP_DEFER_ACCEPT, and declined none. */
+bool keeps_deferring(uint64_t cookie) { return is_busy(deferring, cookie); }
+
+void note_declined_deferral(uint64_t cookie) { deferring[cookie % ENTRIES].uses = 0; }
 
 /* Like is_untimed(), as of a moment ago. Use it only before accepting a connection that poll() has just reported. */
 bool was_untimed(int sock, uint64_t cookie)

@@ -23,8 +23,9 @@ static void deliver(const struct attempt *attempt, int theirs, const struct conn
         reset_at_close(theirs, false);
         METHOD(GET(core.worker, gate_dialer), splice, integer(theirs), integer(attempt->dialed));
     } else if (attempt->is_deferred) {
-        METHOD(GET(core.worker, deferred), hold, attempt->row, integer(disown(theirs)), addresses_object(addresses),
-               GET(attempt->call->program, number));
+        if (!is_true(METHOD(GET(core.worker, deferred), hold_packed, attempt->row, integer(disown(theirs)),
+                            bytes_of(addresses, sizeof *addresses), GET(attempt->call->program, number))))
+            note_declined_deferral(as_unsigned(GET(attempt->row, cookie)));
     } else if (attempt->waiter) {
         give_to_waiter(attempt->listener, attempt->waiter, theirs, addresses);
     } else if (!carrier_send(attempt->carrier, theirs, addresses)) { /* the listener has just closed */
@@ -300,10 +301,14 @@ static bool has_window(const struct attempt *attempt)
 /* Return whether the listener has set TCP_DEFER_ACCEPT, and trap/listeners/deferred.py takes the connection. */
 static bool is_deferred(const struct attempt *attempt)
 {
-    bool defers = attempt->listener
-                      ? IS(attempt->listener, defer_seconds)
-                      : published_options(as_unsigned(GET(attempt->row, cookie)), attempt->table_version).defer;
-    return defers && is_true(METHOD(GET(core.worker, deferred), takes, attempt->row));
+    uint64_t cookie = as_unsigned(GET(attempt->row, cookie));
+    if (attempt->listener ? !IS(attempt->listener, defer_seconds)
+                          : !published_options(cookie, attempt->table_version).defer)
+        return false;
+    if (keeps_deferring(cookie) || is_true(METHOD(GET(core.worker, deferred), takes, attempt->row)))
+        return true;
+    note_declined_deferral(cookie);
+    return false;
 }
 
 bool connect_local(struct attempt *attempt)

@@ -138,6 +138,26 @@ def send(carrier: _socket.socket, end: int, addresses: ConnectionAddresses) -> N
     carrier.sendmsg([_ADDRESSES.pack(*addresses)], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
 
 
+def pack(addresses: ConnectionAddresses) -> bytes:
+    """Return a carrier's message. It equals `struct connection_addresses` of the C extension."""
+    return _ADDRESSES.pack(*addresses)
+
+
+def unpack(message: bytes) -> ConnectionAddresses:
+    return ConnectionAddresses(*_ADDRESSES.unpack(message))
+
+
+def queue(listener: str, end: int, message: bytes) -> None:
+    """Queue the only copy of an end, and close it. It raises as `open_carrier` does, and the end then stays open."""
+    carrier = _socket.socket(_UNIX, _CARRIER, 0)
+    try:
+        carrier.connect(listener)
+        carrier.sendmsg((message,), ((socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little")),))
+        os.close(end)
+    finally:
+        carrier.close()
+
+
 class Receiver:
     """Takes the server's ends out of the carriers that are accepted from listeners."""
 

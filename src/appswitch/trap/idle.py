@@ -40,7 +40,7 @@ class IdleReport:
         # Connections can outlive their programs: they may wait for queue space, for data or for their addresses
         # (`late_carriers`), or belong to another program by now.
         has_waiters = worker.backlog_waiters or worker.listeners.real_ports.lingering.may_have_waiting_clients()
-        if has_waiters or worker.deferred.held or worker.receiver.late_carriers or worker.accepted.tracks_exited():
+        if has_waiters or worker.deferred or worker.receiver.late_carriers or worker.accepted.tracks_exited():
             self._timer.start(IDLE_AFTER)
         else:
             turns = [(vip.hex(), port, turn) for (vip, port), turn in worker.balancer.turns.items()]

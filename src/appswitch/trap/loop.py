@@ -89,7 +89,7 @@ class ListenerReactions:
         self.arrivals = Arrivals()
         self.published = PublishedPorts()
         self.queue_ready = accept.resume
-        self.deliver_deferred = deferred_delivery.deliver
+        self.redirect_deferred = deferred_delivery.redirect
         self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
         self.on_late_addresses = accept.await_late_addresses

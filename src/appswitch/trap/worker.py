@@ -113,8 +113,8 @@ class Reactions(Protocol):
     def queue_ready(self, worker: Worker, listener: Listener, /) -> None:
         """Resume the accept() calls that are blocked on a listener."""
 
-    def deliver_deferred(self, worker: Worker, fd: int, deferred: Deferred, /) -> None:
-        """Take ownership of a connection that has waited for its client's first data, and queue it."""
+    def redirect_deferred(self, worker: Worker, fd: int, deferred: Deferred, /) -> None:
+        """Take ownership of a connection that has waited for data, and whose listener is now full or closed."""
 
     def real_port_acceptor(self, worker: Worker, listener: Listener, /) -> Acceptor:
         """Return a new acceptor for the host's TCP port at which other hosts reach the listener."""
@@ -184,7 +184,7 @@ class Worker:
         self.unqueued: Final[dict[int, list[WaitingCall]]] = {}
         self.backlog_waiters: Final = BacklogWaiters(self.events)  # connects that wait for space in an accept queue
         self.deferred: Final = DeferredConnections(  # connections that wait for their clients' first data
-            self.table, self.events, self.listeners, self.backlog_waiters, partial(reactions.deliver_deferred, self)
+            self.table, self.events, self.listeners, self.backlog_waiters, partial(reactions.redirect_deferred, self)
         )
         self.table_waiters: Final = TableWaiters(self.events, self.table)  # connects that wait for a service to exist
         self.connecting: Final[dict[int, Connecting]] = {}  # by the cookie of the client's socket

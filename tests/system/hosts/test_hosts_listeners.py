@@ -197,6 +197,18 @@ def test_a_deferred_connection_goes_to_the_next_listener(web, way):
     assert site.server("take(new)[0].recv(9).decode()") == "hello"
 
 
+@pytest.mark.parametrize("way", WAYS[1:])
+def test_deferred_connections_wait_for_space_in_a_full_queue(web, way):
+    site = web(way, defer(100))
+    site.server("l.listen(1)")
+    names = [f"client{number}" for number in range(6)]
+    assert [site.connect(name) for name in names] == [None] * 6
+    assert_nothing_arrives(site)
+    for name in names:
+        site.send(name, name)
+    assert sorted(site.server("[take(l)[0].recv(9).decode() for _ in range(6)]")) == names
+
+
 def test_a_closed_listener_that_deferred_refuses(web):
     site = web("same_host", defer(100))
     site.server("other = listen(0); other.setsockopt(IPPROTO_TCP, TCP_DEFER_ACCEPT, 9)")

@@ -1,4 +1,4 @@
-"""Queues a connection that has waited for its client's data (`listeners.deferred`), if need be at another listener."""
+"""Delivers a connection whose listener has filled or closed while it waited for data (`listeners.deferred`)."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 
-def deliver(worker: Worker, fd: int, deferred: Deferred) -> None:
-    """Take ownership of the server's socket, and put it into the listener's queue, now or when there is space."""
+def redirect(worker: Worker, fd: int, deferred: Deferred) -> None:
+    """Take ownership of the server's socket, and queue it when there is space, if need be at another listener."""
     try:
         answers.send_carrier(handoff.open_carrier(deferred.row.listener), fd, deferred.addresses)
     except OSError as error:

@@ -14,8 +14,9 @@ import resource
 import select
 import socket
 import time
-from collections.abc import Callable
-from typing import Final, NamedTuple
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+from typing import NamedTuple
 
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.sockets.view import view
@@ -23,8 +24,8 @@ from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import idle_seconds
-from appswitch.table.connections.ends import UNIX
+from appswitch.peer.tcp import idle_seconds, reset_on_close
+from appswitch.table.connections.ends import TCP, UNIX
 from appswitch.table.store import Table
 from appswitch.trap import options
 from appswitch.trap.events import NOBODY, Events
@@ -46,13 +47,30 @@ class Deferred(NamedTuple):
 
     row: Service
     addresses: ConnectionAddresses
-    deadline: float
     listener: Listener | None
     client: int
 
 
+@dataclass(slots=True)
+class _Target:
+    """A listener for which connections are held, with its option's value and their number."""
+
+    row: Service
+    listener: Listener | None
+    seconds: int
+    count: int = 0
+
+
+#: A held connection as it is stored: its listener, the carrier's message, the deadline and the client's program. Each
+#: connection of such a server passes here, and a plain tuple is cheaper.
+_Held = tuple[_Target, bytes, float, int]
+
+
 class DeferredConnections:
-    """The connections that one worker holds. `deliver` takes ownership of the server's socket when the wait is over."""
+    """The connections that one worker holds.
+
+    `redirect` takes ownership of a server's socket whose wait is over, if its listener is full or closed.
+    """
 
     def __init__(
         self,
@@ -60,16 +78,17 @@ class DeferredConnections:
         events: Events,
         listeners: Listeners,
         backlog_waiters: BacklogWaiters,
-        deliver: Callable[[int, Deferred], None],
+        redirect: Callable[[int, Deferred], None],
     ) -> None:
         self._table = table
         self._events = events
         self._listener_of = listeners.get
         self._backlog_waiters = backlog_waiters
-        self._deliver = deliver
-        #: The connections by our descriptor of the server's socket, and their number by the listener's cookie.
-        self.held: Final[dict[int, Deferred]] = {}
-        self._counts: dict[int, int] = {}
+        self._redirect = redirect
+        #: The connections by our descriptor of the server's socket.
+        self._held: dict[int, _Held] = {}
+        #: Their listeners by cookie. One without connections stays until the next deadline.
+        self._targets: dict[int, _Target] = {}
         self._limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4
         #: The option's value at other workers' listeners, by cookie, for one version of the table.
         self._published: dict[int, int] = {}
@@ -79,6 +98,13 @@ class DeferredConnections:
         events.watch(self._epoll.fileno(), self._on_data)
         self._timer = Timer(events, events.owned_by(NOBODY, self._on_deadline))
         self._next_deadline = math.inf
+
+    def __bool__(self) -> bool:
+        return bool(self._held)
+
+    def items(self) -> Iterator[tuple[int, Deferred]]:
+        """Yield each connection, with our descriptor of the server's socket."""
+        return ((fd, _describe(held)) for fd, held in self._held.items())
 
     def seconds_at(self, row: Service) -> int:
         """Return for how long any worker's listener defers a connection, which for most is 0."""
@@ -96,31 +122,51 @@ class DeferredConnections:
         """Return whether to hold a new connection. It takes the usual way if the listener is closed or full."""
         return (
             self.seconds_at(row) > 0
-            and self._has_room(row.cookie)
+            and self._has_room(self._target(row))
             and row.cookie not in self._backlog_waiters
             and self._probe.connect_ex(row.listener) == errno.EPROTOTYPE  # the listener does not notice this
         )
 
-    def _has_room(self, cookie: int) -> bool:
-        return self._counts.get(cookie, 0) < MAX_DEFERRED and len(self.held) < self._limit
+    def _target(self, row: Service) -> _Target:
+        """Return a listener's record, brought up to date."""
+        if (target := self._targets.get(row.cookie)) is None:
+            target = self._targets[row.cookie] = _Target(row, self._listener_of(row.cookie), 0)
+            self._wake_by(time.monotonic() + 1)
+        target.row, target.seconds = row, self.seconds_at(row)
+        return target
+
+    def _has_room(self, target: _Target) -> bool:
+        return target.count < MAX_DEFERRED and len(self._held) < self._limit
 
     def hold(self, row: Service, fd: int, addresses: ConnectionAddresses, client: int = 0, age: float = 0.0) -> None:
         """Take ownership of the server's socket of a connection that was established `age` seconds ago."""
-        deadline = time.monotonic() + self.seconds_at(row) - age
-        deferred = Deferred(row, addresses, deadline, self._listener_of(row.cookie), client)
+        if addresses.kind == TCP:
+            reset_on_close(view(fd))  # as in the queue itself (`handoff.send`)
+        self._target(row)
+        self.hold_packed(row, fd, handoff.pack(addresses), client, age)
+
+    def hold_packed(self, row: Service, fd: int, message: bytes, client: int, age: float = 0.0) -> bool:
+        """Like `hold`, for a socket that is ready for the queue. Return whether the listener can take the next one.
+
+        The C extension calls this, and relies on the result in place of `takes` while the listener is busy.
+        """
+        target = self._targets.get(row.cookie) or self._target(row)
+        deadline = time.monotonic() + target.seconds - age
+        held = target, message, deadline, client
         try:
             self._epoll.register(fd, select.EPOLLIN)
         except OSError:  # the user has too many epoll registrations
-            self._deliver(fd, deferred)
-            return
-        self.held[fd] = deferred
-        self._counts[row.cookie] = self._counts.get(row.cookie, 0) + 1
+            self._redirect(fd, _describe(held))
+            return False
+        self._held[fd] = held
+        target.count += 1
         if deadline < self._next_deadline:
-            self._wake_at(deadline)
+            self._wake_by(deadline)
+        return self._has_room(target) and row.cookie not in self._backlog_waiters
 
     def hold_if_idle(self, row: Service, fd: int, addresses: ConnectionAddresses) -> bool:
         """Hold a copy of an older connection if it still has to wait, and return whether so."""
-        if addresses.kind == UNIX or handoff.poll_now(fd) or not self._has_room(row.cookie):
+        if addresses.kind == UNIX or handoff.poll_now(fd) or not self._has_room(self._target(row)):
             return False
         try:
             age = idle_seconds(view(fd))
@@ -134,32 +180,40 @@ class DeferredConnections:
 
     def _on_data(self, _events: int) -> None:
         for fd, events in self._epoll.poll(0, _BATCH):
-            deferred = self._remove(fd)
-            if events & select.EPOLLHUP and not _has_data(fd):  # the kernel forgets a connection that is reset so early
-                os.close(fd)
-            else:
-                self._deliver(fd, deferred)
+            self._release(fd, is_reset=events & select.EPOLLHUP != 0)
+
+    def _release(self, fd: int, is_reset: bool = False) -> None:
+        self._epoll.unregister(fd)
+        held = target, message, _, _ = self._held.pop(fd)
+        target.count -= 1
+        if is_reset and not _has_data(fd):  # the kernel forgets a connection that is reset so early
+            os.close(fd)
+            return
+        try:
+            handoff.queue(target.row.listener, fd, message)
+        except OSError:
+            self._redirect(fd, _describe(held))
 
     def _on_deadline(self) -> None:
         now = time.monotonic()
-        expired = [fd for fd, deferred in self.held.items() if deferred.deadline <= now]
+        expired = [fd for fd, (_, _, deadline, _) in self._held.items() if deadline <= now]
         for fd in expired[:_BATCH]:
-            self._events.guard(self._deliver, fd, self._remove(fd))
+            self._events.guard(self._release, fd)
+        self._targets = {cookie: target for cookie, target in self._targets.items() if target.count}
         self._next_deadline = math.inf
-        if self.held:
+        if self._held:
             pause = 0.001 if len(expired) > _BATCH else _PRECISION
-            self._wake_at(max(min(deferred.deadline for deferred in self.held.values()), time.monotonic() + pause))
+            self._wake_by(max(min(deadline for _, _, deadline, _ in self._held.values()), time.monotonic() + pause))
 
-    def _wake_at(self, deadline: float) -> None:
-        self._next_deadline = deadline
-        self._timer.start_at(deadline)
+    def _wake_by(self, deadline: float) -> None:
+        if deadline < self._next_deadline:
+            self._next_deadline = deadline
+            self._timer.start_at(deadline)
 
-    def _remove(self, fd: int) -> Deferred:
-        self._epoll.unregister(fd)
-        deferred = self.held.pop(fd)
-        if count := self._counts.pop(deferred.row.cookie) - 1:
-            self._counts[deferred.row.cookie] = count
-        return deferred
+
+def _describe(held: _Held) -> Deferred:
+    target, message, _, client = held
+    return Deferred(target.row, handoff.unpack(message), target.listener, client)
 
 
 def _has_data(fd: int) -> bool:

@@ -122,7 +122,7 @@ class QueueExport:
         """Yield the connections that wait in this worker, for queue space or for their clients' data."""
         for fd, (row, addresses) in self._worker.backlog_waiters.held.items():
             yield fd, row.program, addresses
-        for fd, deferred in self._worker.deferred.held.items():
+        for fd, deferred in self._worker.deferred.items():
             yield fd, deferred.row.program, deferred.addresses
 
     def _rotate(self, fd: int, length: int, prune: bool) -> Generator[Queued, None, None]:

@@ -110,7 +110,7 @@ def _local(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
 
 def _deferred(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
     """Yield (program, descriptor, details) for each connection that waits for its client's data."""
-    for fd, (row, addresses, _, _, client) in worker.deferred.held.items():
+    for fd, (row, addresses, _, client) in worker.deferred.items():
         if numbers := [number for number in (row.program, client) if number in worker.programs] or [*worker.programs]:
             yield numbers[0], fd, [encode_service(row).hex(), encode_addresses(addresses), client]
 

@@ -790,6 +790,21 @@ def options_change_while_accept_waits() -> object:
 
 
 @scene
+def deferred_connections_wait_for_data() -> object:
+    server = listening()
+    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 100)
+    idle, second = connect(server), connect(server)
+    found: list[object] = [poll(server, 0.1)]
+    second.sendall(b"x")
+    await_data(server)
+    accepted, peer = server.accept()
+    found += [peer == second.getsockname(), accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)]
+    found.append(poll(server))
+    idle.shutdown(socket.SHUT_WR)
+    return [*found, server.accept()[0].recv(1).decode()]
+
+
+@scene
 def receive_timeout() -> object:
     server = listening()
     server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval(0.12))
