@@ -17,7 +17,8 @@ _TEMPLATE = """\
 
 This page says what a TCP listener does with each socket, IP and TCP option of the kernel's headers. It makes no
 difference whether the program sets an option before or after `listen()`, unless the kernel or this page says so.
-[Differences from native sockets](differences.md#listeners) has the rest of a listener's behaviour.
+[Differences from native sockets](differences.md#listeners) has the rest of a listener's behaviour. The
+[kernel generator](generators.md) has its own rules.
 
 ## Options that differ
 

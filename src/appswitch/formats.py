@@ -161,9 +161,11 @@ DOCKER_OPTION_FILE = 1
 #: Programs may have a TAP device, `direct_dns` and `outside_links`.
 #: 11: programs may have `trap_epoll`, and their filters then trap epoll_ctl(2). They may have `io_uring`, and their
 #: filters trap io_uring_setup(2).
-STATE = 11
+#: 12 (0.9.0): programs' filters trap SO_ACCEPTCONN and the attachment of a socket filter. Workers pass on deferred
+#: connections.
+STATE = 12
 #: The earlier formats that this version can take over.
-EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
 
 #: The protocol with the two programs in native/container, unchanged since 0.2.0. runc.c has the same number.
 CONTAINER_RUNTIME = 1

@@ -13,6 +13,7 @@ from support.constants import environment_with
 from support.hosts import Hosts
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
+from support.released import Versions, use
 
 pytestmark = pytest.mark.slow
 
@@ -224,7 +225,7 @@ def test_an_upgrade_keeps_deferred_connections_and_the_watch_for_a_shutdown(web,
         assert_nothing_arrives(site)
     sites[1].client(f"crowd = [call({sites[1].ip!r}, 80) for _ in range(300)]")
     old = set(lab[0].processes())
-    lab[0].control("up", "--upgrade")
+    lab[0].control("up", "--upgrade", status=0)
     assert set(lab[0].processes()) != old
     assert sites[1].client("select.select(crowd, [], [], 0)[0]") == []
     for site in sites:
@@ -235,6 +236,24 @@ def test_an_upgrade_keeps_deferred_connections_and_the_watch_for_a_shutdown(web,
         site.await_queued()
         site.server(STOPS["shutdown"])
         assert site.is_reset("queued")
+
+
+@pytest.mark.extended
+def test_a_listener_of_the_last_release_defers_and_stops_after_an_upgrade(hosts, actor_on, appswitch_command, public):
+    [host], versions = hosts(1), Versions(appswitch_command, public, "0.8.0")
+    use(host, versions.released)
+    host.up("--workers", "2")
+    server, client = actor_on(host, "web"), actor_on(host)
+    server(f"l = listen(80); {defer(100)}")
+    use(host, versions.today)
+    host.control("up", "--upgrade", status=0)
+    assert server("l.getsockname()[1]") == 80
+    client("sock = call('web', 80)")
+    assert server("events(l, select.POLLIN, 0.2)") == 0
+    client("sock.sendall(b'hello')")
+    assert server("events(l, select.POLLIN)") == select.POLLIN
+    server(STOPS["shutdown"])
+    assert client.errno("sock.recv(1)") == "ECONNRESET"
 
 
 @pytest.mark.security
@@ -299,7 +318,7 @@ def test_a_dual_listener_on_lo_has_both_loopbacks_also_after_an_upgrade(lab, act
     server(f"l = socket(AF_INET6); {BIND_TO_LO}; l.bind(('::', 80)); l.listen(); greet(l, 'hello')")
     for is_upgraded in (False, True):
         if is_upgraded:
-            lab[0].control("up", "--upgrade")
+            lab[0].control("up", "--upgrade", status=0)
         assert sibling("[outcome(host, 80) for host in ('127.0.0.1', '::1')]") == ["hello"] * 2
         assert other("outcome('dual', 80)") == "ECONNREFUSED"
         assert server("l.getsockname()[0]") == "::"
