@@ -281,6 +281,8 @@ class TrappedProgram:
         self.bound_unanswered = RecentSockets()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).
         self.requested_reset = RecentSockets()
+        #: TCP sockets that have taken the place of a listener that had stopped (`calls.stopped_listeners`).
+        self.former_listeners = RecentSockets()
         #: Other programs' listeners on which it has called accept().
         self.foreign_listeners = RecentSockets()
         #: (Connection, peer address) accepted in a nested namespace for an interrupted call, by listener cookie.

@@ -68,8 +68,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 _bind_udp(worker, program, call, sock)
             elif family == AF_INET6 and sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_ICMPV6:
                 _bind_icmpv6(program, call, sock)
-            elif (stopped := stopped_listeners.own_stopped(worker, sock)) and stopped.has_chosen_port:
-                stopped_listeners.restore_socket(worker, program, call, sock, stopped)
+            elif stopped_listeners.restore_if_unbound(worker, program, call, sock):
                 bind(worker, program, call)
             elif family == AF_UNIX and (apparent_family := _apparent_family(worker, program, sock)):
                 _refuse(program, call, apparent_family)

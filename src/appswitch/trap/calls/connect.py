@@ -58,6 +58,8 @@ def connect_to(
 
 def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
     """Start a new connection, unless the program waits for its service (`--wait-for`)."""
+    if attempt.cookie in attempt.program.former_listeners and not stopped_listeners.can_be_connected():
+        raise Failure(errno.EINVAL)
     destination, port = _destination(raw, attempt.family)
     landlock.check_connect(attempt.program, attempt.call, port)
     is_ipv4_on_ipv6 = attempt.family == _INET6 and attempt.previous_end is None and is_v4(destination)

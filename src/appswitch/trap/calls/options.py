@@ -98,6 +98,9 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _FASTOPEN_CONNECT and _emulate_fast_open(program, call):
         program.reply(call)
         return
+    if (level, name) == _V6ONLY:  # only a socket without a port takes it
+        with program.socket_of(call) as sock:
+            stopped_listeners.restore_if_unbound(worker, program, call, sock)
     if (emulated := _prepare_set(worker, program, call, level, name)) is None:
         if (level, name) in dont_fragment.OPTIONS:
             dont_fragment.report(worker, program, call)

@@ -1,7 +1,7 @@
 """Handles the calls on a listener that stops listening, by shutdown() or connect(AF_UNSPEC), and is used again.
 
-A Unix socket cannot stop listening. So it is shut down, and stays in the program until the next listen(), bind() or
-connect(). That call continues with a TCP socket, which has the listener's address and options.
+A Unix socket cannot stop listening. So it is shut down, and stays in the program until a call needs more, such as
+listen() or bind(). That call continues with a TCP socket, which has the listener's address and options.
 """
 
 from __future__ import annotations
@@ -66,10 +66,20 @@ def restore_socket(worker: Worker, program: TrappedProgram, call: Call, held: Bo
     try:
         os.set_blocking(sock.fileno(), os.get_blocking(held.fileno()))
         program.exchange(call, as_int(call.a0), held.fileno(), sock.fileno())
+        program.former_listeners.add(cookie_of(sock))
         worker.listeners.drop(listener)
         pass_options(program, listener, sock)
     finally:
         release(sock)
+
+
+def restore_if_unbound(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> bool:
+    """Call `restore_socket` if `sock` is a listener that has lost its port by stopping, and return whether so."""
+    listener = own_stopped(worker, sock)
+    if listener is None or not listener.has_chosen_port:
+        return False
+    restore_socket(worker, program, call, sock, listener)
+    return True
 
 
 def next_socket(worker: Worker, program: TrappedProgram, listener: Listener) -> View:

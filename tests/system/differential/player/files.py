@@ -38,6 +38,7 @@ class File:
     all_edges: set["File"] = field(default_factory=set)  # the same for any events
     stirred: set["File"] = field(default_factory=set)  # those that were not asked since an edge that differs
     shut_early: bool = False  # shutdown() was called before it was connected, which TCP keeps in mind
+    was_shut: bool = False  # a listener that listened again while others had it, who still poll the stopped one
     mapped: bool = False  # of IPv6, and was to be connected by IPv4
     unasked: bool = False  # EINPROGRESS was answered, and no connect() was called since
 
@@ -45,6 +46,10 @@ class File:
     def over(self) -> bool:
         """Natively closed by both sides, or reset: no connection any more."""
         return self.state == "connected" and (self.reset or (self.ended and "w" in self.shut))
+
+    @property
+    def polls_as_shut(self) -> bool:
+        return self.state == "shut" or self.was_shut
 
     @property
     def deaf(self) -> bool:

@@ -237,6 +237,7 @@ class Play:
         self.without("over", file.over)
         result = process.act("listen", slot, backlog)
         if result == 0:
+            file.was_shut |= file.state == "shut" and file.holders > 1
             file.state, file.backlog = "listening", backlog
             self.port_of(process, slot, file)
         return result
@@ -479,13 +480,13 @@ class Play:
     def _poll(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle_all()
-        self.without("shut_listener", file.state == "shut")
+        self.without("shut_listener", file.polls_as_shut)
         self.without("disconnected", file.state == "disconnected")
         return self.events(file, process.act("poll", slot))
 
     def events(self, file: File | None, mask: Any) -> Any:
         """As poll gave them; without a hang-up that is a known difference."""
-        if file is not None and self.differs("shut_listener", file.state == "shut"):
+        if file is not None and self.differs("shut_listener", file.polls_as_shut):
             return ""
         if file is not None and self.differs("hang_up", file.hangs_up()):
             return "|".join(name for name in mask.split("|") if name != "HUP")
@@ -496,7 +497,7 @@ class Play:
     def _select(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle(process, slot, file)
-        self.without("shut_listener", file.state == "shut")
+        self.without("shut_listener", file.polls_as_shut)
         self.without("disconnected", file.state == "disconnected")
         return process.act("select", slot)
 

@@ -764,6 +764,13 @@ def stopped_listener_is_bound_or_connected() -> object:
 
 
 @scene
+def stopped_listener_is_a_socket_without_a_port() -> object:
+    server, other = listening(family=socket.AF_INET6, host="::"), listening(family=socket.AF_INET6, host="::1")
+    seen = [disconnect(server), told(server.setsockopt, socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)]
+    return [*seen, told(server.bind, ("::1", 0)), told(server.connect, other.getsockname())]
+
+
+@scene
 def child_stops_a_listener_of_its_parent() -> object:
     server = listening(port=own_port())
     name = server.getsockname()
