@@ -50,7 +50,7 @@ class Service:
     to the device `lo`. `dual` means that an IPv6 listener accepts IPv4 too.
     `alone` means that the program has no identity that others could reach. `state` is from model.states.
     `since` is when it began to listen, in Unix time on its own host; all hosts order instances by it. `balance`,
-    `transport` and `weight` come from the options of `run`. `version` increases when `real` or `epoch` changes.
+    `transport` and `weight` come from the options of `run`. `version` increases with `bound`, `real` and `epoch`.
 
     `host` is the member name of the row's only author, or "" for this host. `real` is the address and port of that host
     to which other hosts connect, or ("", 0). `epoch` is 8 random bytes chosen when that port was opened, or b""; they
