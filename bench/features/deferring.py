@@ -1,6 +1,7 @@
 """Measures what TCP_DEFER_ACCEPT costs a server of its rate of new connections: `make bench-deferring`.
 
-Each server runs twice under one switch, with and without the option, and wrk loads the two in turn.
+Each server runs with and without the option, and wrk loads the two in turn. They have separate switches. Under one,
+wrk would share a worker with only one of them, which matters more than the option.
 """
 
 from __future__ import annotations
@@ -76,14 +77,16 @@ def _sample(lab: Lab, switch: Switch, name: str) -> Sample:
 
 def compare(lab: Lab, server: str, without: str) -> str:
     """Measure one server, and return a line with the medians."""
-    names = {defers: f"{server}-{'deferring' if defers else 'plain'}-{without or 'all'}" for defers in (False, True)}
-    with lab.switch(without=without) as switch, ExitStack() as cleanup:
-        for defers, name in names.items():
+    with ExitStack() as cleanup:
+        switches = {}
+        for defers in (False, True):
+            name = f"{server}-{'deferring' if defers else 'plain'}-{without or 'all'}"
+            switch = switches[name] = cleanup.enter_context(lab.switch(without=without))
             process = lab.procs.spawn(switch.run(*SERVERS[server](lab, name, defers), name=name), env=switch.env)
             cleanup.callback(lab.procs.stop, process)
             switch.wait_service(name, process)
             _sample(lab, switch, name)  # Apache starts its processes, and the switch its workers
-        rounds = [[_sample(lab, switch, name) for name in names.values()] for _ in range(lab.settings.rounds)]
+        rounds = [[_sample(lab, switch, name) for name, switch in switches.items()] for _ in range(lab.settings.rounds)]
     cost = statistics.median(1 - deferring.rate / plain.rate for plain, deferring in rounds)
     plain, deferring = (Sample(*map(statistics.median, zip(*runs, strict=True))) for runs in zip(*rounds, strict=True))
     return (
