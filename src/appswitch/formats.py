@@ -69,6 +69,9 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     the transport no-unix    0.9.0   trap/options.py
     holds of host ports      0.9.0   linux/sockets/handshake_hold.py
     counts of listeners      0.8.0   trap/listeners/user_counts.py
+    links of deferring ports 0.9.0   trap/listeners/listener_options.py
+    a listener's own address 0.9.0   trap/listeners/listener_options.py
+    deferred connections     0.9.0   trap/recovery/handover.py
     marks of singletons      0.8.0   peer/singleton_mark.py
     links to gates           0.7.0   features/kernel/worker/gate_links.py
     BPF maps                 0.3.0   features/kernel/layout.py
@@ -163,9 +166,11 @@ DOCKER_OPTION_FILE = 1
 #: Programs may have a TAP device, `direct_dns` and `outside_links`.
 #: 11: programs may have `trap_epoll`, and their filters then trap epoll_ctl(2). They may have `io_uring`, and their
 #: filters trap io_uring_setup(2).
-STATE = 11
+#: 12 (0.9.0): programs' filters trap SO_ACCEPTCONN and the attachment of a socket filter. Workers pass on deferred
+#: connections.
+STATE = 12
 #: The earlier formats that this version can take over.
-EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10)
+EARLIER_STATES = (1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11)
 
 #: The protocol with the two programs in native/container, unchanged since 0.2.0. runc.c has the same number.
 CONTAINER_RUNTIME = 1

@@ -138,6 +138,26 @@ def send(carrier: _socket.socket, end: int, addresses: ConnectionAddresses) -> N
     carrier.sendmsg([_ADDRESSES.pack(*addresses)], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
 
 
+def pack(addresses: ConnectionAddresses) -> bytes:
+    """Return a carrier's message. It equals `struct connection_addresses` of the C extension."""
+    return _ADDRESSES.pack(*addresses)
+
+
+def unpack(message: bytes) -> ConnectionAddresses:
+    return ConnectionAddresses(*_ADDRESSES.unpack(message))
+
+
+def queue(listener: str, end: int, message: bytes) -> None:
+    """Queue the only copy of an end, and close it. It raises as `open_carrier` does, and the end then stays open."""
+    carrier = _socket.socket(_UNIX, _CARRIER, 0)
+    try:
+        carrier.connect(listener)
+        carrier.sendmsg((message,), ((socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little")),))
+        os.close(end)
+    finally:
+        carrier.close()
+
+
 class Receiver:
     """Takes the server's ends out of the carriers that are accepted from listeners."""
 
@@ -181,6 +201,14 @@ class Receiver:
         finally:
             if end != fd:
                 os.close(fd)
+
+    def reset(self, fd: int) -> None:
+        """Close the carrier `fd`, and reset the connection that it brings. A Unix pair's unread marker does that."""
+        with suppress(OSError):  # its message is late, so the sender finds the carrier closed
+            if self._peers.is_ours(view(fd)) and (received := _read_addresses(view(fd))) and received[1] >= 0:
+                with socket.socket(fileno=received[1]) as end:
+                    end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
+        os.close(fd)
 
     def apply_reset(self, end: int) -> int:
         """Return the end, or its replacement, of a connection whose client has set SO_LINGER {1, 0} before accept()."""

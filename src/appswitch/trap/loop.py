@@ -48,6 +48,7 @@ from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
+from appswitch.trap.inbound import deferred_delivery
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
@@ -96,6 +97,7 @@ class ListenerReactions:
         self.arrivals = Arrivals(full_listeners)
         self.published = PublishedPorts(full_listeners)
         self.queue_ready = accept.resume
+        self.redirect_deferred = deferred_delivery.redirect
         self.real_port_acceptor = self.arrivals.new_acceptor
         self.row_changed = self.published.changed
         self.on_late_addresses = accept.await_late_addresses

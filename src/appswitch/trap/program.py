@@ -270,6 +270,8 @@ class TrappedProgram:
         self.landlock_domains: list[Domain] = []
         self.landlock_ports: dict[int, None] = {}
         self.landlock_warnings: set[str] = set()
+        #: The restrictions of its listeners of which its user was warned (`listeners.restrictions`).
+        self.unenforced_restrictions: set[str] = set()
         self.hostname_ports = HostnamePorts(number, identity.vip)
         self.failover_clients = FailoverClients()
         #: Whether the supervisor has been told that it has asked for an io_uring in vain.
@@ -286,6 +288,8 @@ class TrappedProgram:
         self.bound_unanswered = RecentSockets()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).
         self.requested_reset = RecentSockets()
+        #: TCP sockets that have taken the place of a listener that had stopped (`calls.stopped_listeners`).
+        self.former_listeners = RecentSockets()
         #: Other programs' listeners on which it has called accept().
         self.foreign_listeners = RecentSockets()
         #: (Connection, peer address) accepted in a nested namespace for an interrupted call, by listener cookie.

@@ -17,6 +17,7 @@ from socket import SOL_SOCKET
 from appswitch.linux.arch import NR
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import END_AT_CLOSE
@@ -25,9 +26,10 @@ from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.answering import answers, new_descriptors
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
-from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
+from appswitch.trap.calls.listen import adopt
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_nested
 from appswitch.trap.listeners import foreign_listeners
+from appswitch.trap.listeners.listener_options import MIN_TIMEOUT, NOT_PASSED, notice_untrapped
 from appswitch.trap.listeners.listeners import is_replacement
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, apply_options
@@ -35,7 +37,6 @@ from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 VALID_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-_DEFER_ACCEPT = (socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)  # the one option that is not inherited
 #: Seconds before a retry when no descriptor was available for a connection.
 _RETRY_DELAY = 0.1
 #: The maximum number of calls on one listener that are served before other events.
@@ -77,10 +78,11 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if program.strays:
             new_descriptors.vacate_stray(program, call)
         try:
-            dequeued = dequeue(worker, sock)
+            dequeued = _dequeue_ready(worker, listener, sock)
         except ShutDown:
             raise Failure(errno.EINVAL) from None
         if dequeued is not None:
+            notice_untrapped(listener, sock.fileno())
             if not _answer_accept(worker, program, call, flags, listener, *dequeued):
                 put_back(worker, listener, *dequeued)
             worker.backlog_waiters.wake_one(listener.cookie)
@@ -109,6 +111,21 @@ def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, ConnectionAddresses] |
             return dequeued
 
 
+def _dequeue_ready(worker: Worker, listener: Listener, sock: Borrowed) -> tuple[int, ConnectionAddresses] | None:
+    """Like `dequeue`, but set aside the connections that TCP_DEFER_ACCEPT still keeps from the program."""
+    while (dequeued := dequeue(worker, sock)) is not None:
+        if not (listener.defer_seconds and worker.deferred.hold_if_idle(listener.row, *dequeued)):
+            return dequeued
+        os.close(dequeued[0])
+        worker.backlog_waiters.wake_one(listener.cookie)
+    return None
+
+
+def defer(worker: Worker, row: Service, server_fd: int, addresses: ConnectionAddresses) -> bool:
+    """Hold a copy of an established connection if its listener waits for data, and return whether so."""
+    return worker.deferred.takes(row) and worker.deferred.hold_if_idle(row, server_fd, addresses)
+
+
 def _accept(sock: Borrowed) -> int:
     fd: int = sock._accept()[0]  # type: ignore[attr-defined]
     return fd
@@ -128,6 +145,8 @@ def _accept_with_timeout(sock: Borrowed) -> int:
 
 def deliver(worker: Worker, listener: Listener, server_fd: int, addresses: ConnectionAddresses) -> None:
     """Pass a copy to a blocked accept(), or queue it. Raises BlockingIOError if full, or OSError if closed."""
+    if listener.defer_seconds and defer(worker, listener.row, server_fd, addresses):
+        return
     while (waiter := worker.listeners.accepting.next_waiter(listener)) is not None:
         copy = os.dup(server_fd)
         if answer_waiter(worker, waiter, listener, copy, addresses):
@@ -214,12 +233,10 @@ def inherit(listener: Listener, server_fd: int, kind: int) -> Options:
         sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, END_AT_CLOSE)
     for level, name, value in listener.inherited:
         sock.setsockopt(level, name, value)
-    options = listener.options.copy()
-    if options:
-        options.pop(_DEFER_ACCEPT, None)
-        if kind != UNIX:
-            apply_options(sock, options)
-            sock.setsockopt(SOL_SOCKET, socket.SO_PRIORITY, 0)  # IP_TOS sets it, but not by inheritance
+    options = {key: value for key, value in listener.options.items() if key not in NOT_PASSED}
+    if options and kind != UNIX:
+        apply_options(sock, options)
+        sock.setsockopt(SOL_SOCKET, socket.SO_PRIORITY, 0)  # IP_TOS sets it, but not by inheritance
     return options
 
 
@@ -254,7 +271,7 @@ def resume(worker: Worker, listener: Listener) -> None:
         if not listeners.accepting.has_waiters(listener):
             return
         try:
-            dequeued = dequeue(worker, view(listener.number))
+            dequeued = _dequeue_ready(worker, listener, view(listener.number))
         except OSError as error:
             if not worker.handle_fd_shortage(error):
                 raise

@@ -32,8 +32,9 @@ from appswitch.trap.transports.held_connects import Reroute
 from appswitch.trap.transports.local_failover import CLOSED, offer
 from appswitch.trap.worker import Worker
 
-#: Room for one connection: a listener with a thread that waits in accept(), or a carrier in its queue.
-Slot = Listener | _socket.socket
+#: Room for one connection: a listener with a thread that waits in accept(), or a carrier in its queue. It is None if the
+#: connection is to wait for the client's data first.
+Slot = Listener | _socket.socket | None
 
 
 def connect(client: Connect, reach: Reach, ordered: Sequence[Service], port: int, reroute: Reroute) -> int:
@@ -122,6 +123,8 @@ def _complete_detached(
 
 def _reserve(worker: Worker, row: Service) -> Slot:
     """Return the instance's listener if a thread waits in its accept(), or else a carrier in its accept queue."""
+    if worker.deferred.takes(row):
+        return None
     listener = worker.listeners.get(row.cookie)
     if listener is not None and listener.waiting and worker.listeners.accepting.has_waiters(listener):
         return listener
@@ -131,7 +134,9 @@ def _reserve(worker: Worker, row: Service) -> Slot:
 @contextmanager
 def _delivery(worker: Worker, client: TrappedProgram, row: Service, slot: Slot) -> Iterator[unix.Deliver]:
     """Yield the function that passes the server's socket to a reserved slot, and release an unused slot afterwards."""
-    if isinstance(slot, Listener):
+    if slot is None:
+        yield lambda server_fd, addresses: worker.deferred.hold(row, os.dup(server_fd), addresses, client.number)
+    elif isinstance(slot, Listener):
         yield partial(deliver_established, worker, slot)
     else:
         with closing(slot):

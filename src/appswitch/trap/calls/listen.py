@@ -15,7 +15,6 @@ import errno
 import fcntl
 import os
 import socket
-import struct
 import time
 from contextlib import closing
 from functools import partial
@@ -23,19 +22,19 @@ from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKE
 
 from appswitch.linux.process import credentials, pidfd
 from appswitch.linux.sockets import sockaddr
-from appswitch.linux.sockets.sockopt import SO_PRIORITY
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import Service, listener_path
-from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap.addresses.port_claims import binding_for
+from appswitch.trap.calls import stopped_listeners
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.inspection import socket_holders
 from appswitch.trap.inspection.namespaces import is_of_host
 from appswitch.trap.inspection.socket_holders import Descriptor
-from appswitch.trap.listeners import listen_barrier, listener_options, shared_listeners, visible_listeners
+from appswitch.trap.listeners import listen_barrier, listener_options, restrictions, shared_listeners, visible_listeners
+from appswitch.trap.listeners.listener_options import MIN_TIMEOUT, NOT_PASSED
 from appswitch.trap.options import TCP
 from appswitch.trap.other_hosts import lease_barrier
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -46,17 +45,6 @@ from appswitch.trap.worker import Worker
 _RESET_ON_CLOSE = (SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
 #: The value for a negative backlog, which the kernel limits to net.core.somaxconn.
 _UNLIMITED = 0x7FFFFFFF
-
-
-def _one_tick() -> bytes:
-    with socket.socket(socket.AF_UNIX) as sock:
-        sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", 0, 1))
-        return sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
-
-
-#: An SO_RCVTIMEO of one tick, set on every listener that has no timeout of its own. If another process empties the
-#: queue between the worker's poll() and accept(), the worker blocks no longer than that.
-MIN_TIMEOUT = _one_tick()
 
 
 def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -74,15 +62,20 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 worker.listeners.drop(replacement)
                 _create_listener(worker, program, call, sock, sock, family, backlog)
                 return
-            unix_listener.listen(backlog)
-            release(unix_listener)
+            try:
+                if (stopped := stopped_listeners.own_stopped(worker, unix_listener)) is not None:
+                    _listen_again(worker, program, call, unix_listener, stopped, backlog)
+                    return
+                unix_listener.listen(backlog)
+            finally:
+                release(unix_listener)
             _reply_when_listening(worker, program, call, replacement)
             return
         elif not is_inet or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
-            existing = worker.listeners.get(cookie)
-            if existing and existing.native >= 0 and handoff.poll_now(sock.fileno()) & handoff.SHUTDOWN_EVENTS:
-                _listen_again(worker, program, call, sock, existing, backlog)
+            if (stopped := stopped_listeners.own_stopped(worker, sock)) is not None:
+                _listen_again(worker, program, call, sock, stopped, backlog)
                 return
+            existing = worker.listeners.get(cookie)
             # The kernel must not continue the call, because the descriptor could be swapped for a host's socket.
             if family == socket.AF_UNIX and existing is None and os.geteuid() == 0:
                 _listen_as_caller(program, call, sock, backlog)
@@ -115,20 +108,15 @@ def _listen_again(
     worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, existing: Listener, backlog: int
 ) -> None:
     """Replace a shut-down listener with a new one. TCP can listen again after shutdown(), but a Unix socket cannot."""
-    worker.listeners.shared.attach_original(existing)
-    native = view(os.dup(existing.native))
+    stopped_listeners.stop(worker, existing, held)
+    native = stopped_listeners.next_socket(worker, program, existing)
     try:
-        options, inherited = existing.options, existing.inherited
-        for level, name, value in inherited:  # the new Unix listener gets these from the native socket
-            if _try_set(native, level, name, value):
-                program.touch(cookie_of(native), level, name)
         worker.listeners.drop(existing)
+        stopped_listeners.pass_options(program, existing, native)
         _create_listener(worker, program, call, native, held, existing.family, backlog)
         if (successor := worker.listeners.replacement_for(cookie_of(native))) is not None:
             worker.listeners.mark_replacement(successor, existing.cookie)
-            successor.options, successor.inherited = options, inherited
             listener_options.persist(successor)
-            worker.listeners.republish_window(program, successor.cookie, options)
     finally:
         release(native)
 
@@ -167,21 +155,27 @@ def _replace_by_listener(
         unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:
             fcntl.fcntl(unix_listener.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
+        touched = program.touched.get(cookie_of(sock), ())
         options = program.touched_options(cookie_of(sock), sock)
         inherited = listener_options.take_inherited(sock, options)
         inherited = [
             (level, name, value)
             for level, name, value in inherited
-            if _try_set(unix_listener, level, name, value) and name != SO_PRIORITY
+            if _try_set(unix_listener, level, name, value) and (level, name) not in NOT_PASSED
         ]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         unix_listener.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else MIN_TIMEOUT)
-        transport = TCP if _RESET_ON_CLOSE in inherited else program.options.listener_transport
+        needs_tcp = _RESET_ON_CLOSE in inherited or listener_options.defer_seconds(options)
+        transport = TCP if needs_tcp else program.options.listener_transport
         row = new_row(program, instance, sock, unix_listener, transport)
         listener = new_listener(row, sock, family)
         listener.holder = program.group(call.tid), number
         listener.options, listener.inherited = options, inherited
+        listener.has_chosen_port = worker.pending_binds.recent_ports.get((row.vip, port)) == listener.native_cookie
         try:
+            listener.untrapped = listener_options.read_untrapped(unix_listener)
+            restrictions.show_device(listener, unix_listener, sock.getsockopt(*restrictions.DEVICE_INDEX))
+            restrictions.review(worker, program, listener, sock, touched)
             inode = os.fstat(held.fileno()).st_ino
             other_holder = None if is_single else _other_holder(program, call, held, inode)
             if other_holder is not None and held is sock:
@@ -189,6 +183,7 @@ def _replace_by_listener(
             publish(worker, listener)
             is_urgent = program.options.forward or _is_visible(worker, listener)
             worker.listeners.watch_for_close(listener, unix_listener.fileno(), is_urgent=is_urgent)
+            worker.listeners.shutdowns.add(program, listener, unix_listener.fileno())
             try:
                 program.exchange(call, number, held.fileno(), unix_listener.fileno(), is_single=is_single)
             except (FileNotFoundError, ProcessLookupError):  # after a signal, the restarted call adopts the listener
@@ -237,7 +232,7 @@ def new_row(
         program=program.number,
         name=identity.name,
         tags=identity.tags,
-        bound=address,
+        bound=restrictions.reachable_address(native, address),
         dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
         listener=listener_path(instance),
         real=("", 0),  # the host's address and port for other hosts, once that port is open
@@ -253,7 +248,7 @@ def new_row(
 
 def new_listener(row: Service, native: Borrowed, family: int) -> Listener:
     """Return the record of a new listener. It has its own copy of `native`."""
-    name = row.bound, row.port
+    name = name_of(native)
     return Listener(row.cookie, cookie_of(native), row.program, family, name, row, os.dup(native.fileno()))
 
 

@@ -4,15 +4,16 @@ The program listens on a Unix socket. Its options are stored in a file for the n
 set on the TCP socket that it originally bound (`native`), which the supervisor holds. They are read back from that if
 there is no file: releases up to 0.3.0 wrote none, or the listener has come from another run directory.
 
-SO_RCVBUF is also published, because it sets the receive window in a handshake that the client's worker makes
-(`transports.acceptors`). It is stored as the target of a symbolic link below the run directory, which is the current
-directory.
+Two options are also published, because the client's worker acts on them. SO_RCVBUF sets the receive window in its
+handshake (`transports.acceptors`), and TCP_DEFER_ACCEPT makes it hold the connection (`deferred`). Each is stored as
+the target of a symbolic link below the run directory, which is the current directory.
 """
 
 from __future__ import annotations
 
 import os
 import socket
+import struct
 from contextlib import suppress
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
 from typing import Any
@@ -23,18 +24,28 @@ from appswitch.linux.sockets import sockopt
 from appswitch.linux.sockets.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
 from appswitch.linux.sockets.view import View, view
 from appswitch.model.service import Service
+from appswitch.model.serving.listener_option_table import BY_KEY, PASSED, UNTRAPPED, keys_with
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import Options
 from appswitch.trap.program import read_options
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
 
-#: Options that accepted sockets inherit, as (level, name, size in bytes). All zeros is their default.
-_INHERITED = (
-    (SOL_SOCKET, socket.SO_KEEPALIVE, 4),
-    (SOL_SOCKET, socket.SO_LINGER, 8),
-    (SOL_SOCKET, socket.SO_RCVTIMEO, 16),
-    (SOL_SOCKET, socket.SO_SNDTIMEO, 16),
-)
+
+def _one_tick() -> bytes:
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("qq", 0, 1))
+        return sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
+
+
+#: An SO_RCVTIMEO of one tick, set on every listener that has no timeout of its own. If another process empties the
+#: queue between the worker's poll() and accept(), the worker blocks no longer than that.
+MIN_TIMEOUT = _one_tick()
+#: The options of a listener that accepted sockets do not get.
+NOT_PASSED = frozenset(BY_KEY) - keys_with(PASSED)
+#: The options at SOL_SOCKET that are set without a trap, each with its size in bytes. All zeros is their default.
+UNTRAPPED_SIZES = tuple((name, 4 if name == socket.SO_KEEPALIVE else 16) for _, name in sorted(keys_with(UNTRAPPED)))
+#: The options that are read from every new listener, in the same form.
+_INHERITED = ((socket.SO_LINGER, 8), *UNTRAPPED_SIZES)
 #: The kernel does not report which options were set, so these are compared with those of a new socket.
 _COMPARED = {
     *((SOL_SOCKET, name) for name in (SO_REUSEADDR, socket.SO_REUSEPORT, SO_OOBINLINE, SO_RCVLOWAT)),
@@ -46,6 +57,9 @@ _COMPARED = {
     (IPPROTO_TCP, sockopt.TCP_NOTSENT_LOWAT),
 }
 RECEIVE_BUFFER = (SOL_SOCKET, SO_RCVBUF)
+DEFER_ACCEPT = (IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)
+#: The published options, with the names of their links, as in native/core/transports/cached_checks.c.
+PUBLISHED = {RECEIVE_BUFFER: "window", DEFER_ACCEPT: "defer"}
 #: The buffer options, each with its bit in SO_BUF_LOCK.
 BUFFER_LOCKS = {(SOL_SOCKET, SO_SNDBUF): 1, RECEIVE_BUFFER: 2}
 
@@ -55,9 +69,41 @@ def take_inherited(sock: View, options: Options) -> list[tuple[int, int, bytes]]
 
     Those of `options` that a Unix socket supports are moved to the result.
     """
-    values = ((level, name, sock.getsockopt(level, name, size)) for level, name, size in _INHERITED)
+    values = ((SOL_SOCKET, name, sock.getsockopt(SOL_SOCKET, name, size)) for name, size in _INHERITED)
     inherited = [(level, name, value) for level, name, value in values if any(value)]
     return inherited + [(*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)]
+
+
+def set_inherited(listener: Listener, level: int, name: int, value: bytes) -> None:
+    """Give this value to the sockets that are accepted from now on. The caller must `persist` it."""
+    listener.inherited = [
+        *(option for option in listener.inherited if option[:2] != (level, name)),
+        (level, name, value),
+    ]
+
+
+def read_untrapped(unix_listener: View) -> bytes:
+    return b"".join([unix_listener.getsockopt(SOL_SOCKET, name, size) for name, size in UNTRAPPED_SIZES])
+
+
+def notice_untrapped(listener: Listener, fd: int) -> None:
+    """Note the options that the program has set without a trap on its Unix listener, of which `fd` is a copy."""
+    try:
+        values = read_untrapped(view(fd))
+    except OSError:  # no descriptor is free for the view, so the next accept() tries again
+        return
+    if values == listener.untrapped:
+        return
+    listener.untrapped, before = values, listener.inherited
+    for name, size in UNTRAPPED_SIZES:
+        value, values = values[:size], values[size:]
+        if (name, value) == (socket.SO_RCVTIMEO, MIN_TIMEOUT):
+            value = bytes(size)
+        current = next((option[2] for option in before if option[:2] == (SOL_SOCKET, name)), bytes(size))
+        if value != current:
+            set_inherited(listener, SOL_SOCKET, name, value)
+    if listener.inherited is not before:
+        persist(listener)
 
 
 def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:
@@ -72,7 +118,8 @@ def persist(listener: Listener) -> None:
     if listener.native < 0:
         return
     options, path = list(listener.options.items()), _state_path(listener.cookie)
-    state = encode_service(listener.row), options, listener.inherited, listener.holder, listener.replaced_cookie
+    state = [encode_service(listener.row), options, listener.inherited, listener.holder, listener.replaced_cookie]
+    state += [listener.has_chosen_port, None if listener.name[0] == listener.row.bound else listener.name[0]]
     try:
         with open(f"{path}.new", "wb") as file:
             file.write(msgpack.packb(state))
@@ -108,14 +155,16 @@ def recover(listener: Listener) -> None:
     if listener.native < 0:
         return
     if state := _read_state(listener.cookie):
-        _, items, inherited, holder, listener.replaced_cookie, *_ = state
+        _, items, inherited, holder, listener.replaced_cookie, *added = state
+        listener.has_chosen_port, address = added[:2] or (False, None)  # releases up to 0.8.0 write neither
+        listener.name = address or listener.name[0], listener.name[1]
         listener.holder = listener.holder if listener.holder[0] else holder
         options, listener.inherited = dict(items), list(inherited)
     else:
         options = _changed_options(view(listener.native), listener.family)
         listener.inherited = take_inherited(view(listener.native), options)
     listener.options = options | listener.options  # a successor may have set some before the listener became its own
-    publish_window(listener.cookie, listener.options)
+    publish(listener)
 
 
 def _changed_options(native: View, family: int) -> Options:
@@ -128,25 +177,45 @@ def _changed_options(native: View, family: int) -> Options:
     return options
 
 
-def publish_window(cookie: int, options: Options) -> None:
-    """Publish the receive buffer size of the listener with this SO_COOKIE, unless it has the default."""
-    if RECEIVE_BUFFER in options:
-        withdraw_window(cookie)
-        with suppress(OSError):  # the disk is full, so its connections may be slow
-            os.symlink(options[RECEIVE_BUFFER].hex(), _window_path(cookie))
+def defer_seconds(options: Options) -> int:
+    return int.from_bytes(options.get(DEFER_ACCEPT, b""), "little")
 
 
-def withdraw_window(cookie: int) -> None:
-    with suppress(OSError):
-        os.unlink(_window_path(cookie))
+def publish(listener: Listener) -> None:
+    """Make a listener's options of `PUBLISHED` known to all workers, including this one."""
+    listener.defer_seconds = defer_seconds(listener.options)
+    for key in PUBLISHED.keys() & listener.options.keys():
+        _unlink(listener.cookie, key)
+        if any(listener.options[key]):
+            with suppress(OSError):  # the disk is full, so its connections may be slow, or be queued early
+                os.symlink(listener.options[key].hex(), _link_path(listener.cookie, key))
+
+
+def withdraw(cookie: int) -> None:
+    """Undo `publish` for the listener with this SO_COOKIE."""
+    for key in PUBLISHED:
+        _unlink(cookie, key)
 
 
 def read_window(cookie: int) -> bytes | None:
+    return _read_link(cookie, RECEIVE_BUFFER)
+
+
+def read_defer_seconds(cookie: int) -> int:
+    return int.from_bytes(_read_link(cookie, DEFER_ACCEPT) or b"", "little")
+
+
+def _unlink(cookie: int, key: tuple[int, int]) -> None:
+    with suppress(OSError):
+        os.unlink(_link_path(cookie, key))
+
+
+def _read_link(cookie: int, key: tuple[int, int]) -> bytes | None:
     try:
-        return bytes.fromhex(os.readlink(_window_path(cookie)))
+        return bytes.fromhex(os.readlink(_link_path(cookie, key)))
     except OSError:
         return None
 
 
-def _window_path(cookie: int) -> str:
-    return f"state/window-{cookie}"  # as in native/core/transports/cached_checks.c
+def _link_path(cookie: int, key: tuple[int, int]) -> str:
+    return f"state/{PUBLISHED[key]}-{cookie}"

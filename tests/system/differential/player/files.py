@@ -38,6 +38,7 @@ class File:
     all_edges: set["File"] = field(default_factory=set)  # the same for any events
     stirred: set["File"] = field(default_factory=set)  # those that were not asked since an edge that differs
     shut_early: bool = False  # shutdown() was called before it was connected, which TCP keeps in mind
+    was_shut: bool = False  # a listener that listened again while others had it, who still poll the stopped one
     mapped: bool = False  # of IPv6, and was to be connected by IPv4
     unasked: bool = False  # EINPROGRESS was answered, and no connect() was called since
 
@@ -45,6 +46,10 @@ class File:
     def over(self) -> bool:
         """Natively closed by both sides, or reset: no connection any more."""
         return self.state == "connected" and (self.reset or (self.ended and "w" in self.shut))
+
+    @property
+    def polls_as_shut(self) -> bool:
+        return self.state == "shut" or self.was_shut
 
     @property
     def deaf(self) -> bool:
@@ -84,6 +89,11 @@ class File:
         peer = self.peer
         if peer is not None and "w" in directions and not peer.ended:
             peer.ended = peer.news = True
+
+    def stop_listening(self) -> None:
+        """The listener has stopped, which resets its queue. It may get another port when it listens again."""
+        self.closed()
+        self.state, self.port = "shut", 0
 
     def closed(self) -> None:
         """The last descriptor has gone, and what was in its queues with it."""

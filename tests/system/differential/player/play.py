@@ -14,7 +14,6 @@ _NOBODY = 9
 """A port where nobody listens."""
 _SO_SNDBUF, _SO_LINGER, _IPV6_V6ONLY = (1, 7), (1, 13), (41, 26)
 _RESET = "0100000000000000"
-_INHERITED_EARLY = {9, 13, 20, 21}  # SO_KEEPALIVE, SO_LINGER, SO_RCVTIMEO, SO_SNDTIMEO
 _WAITALL, _PEEK, _DONTWAIT = 0x100, 2, 0x40
 _NONBLOCK = socket.SOCK_NONBLOCK
 _EPOLL_CTL_DEL = 2
@@ -223,7 +222,6 @@ class Play:
         if of is not None and not port:
             raise Skipped("not a port")
         self.without("over", file.over)
-        self.without("shut_listener", file.state == "shut")
         self.without("rebind", port in self.used_ports)
         result = process.act("bind", slot, file.family, kind, port)
         if result == 0:
@@ -239,6 +237,7 @@ class Play:
         self.without("over", file.over)
         result = process.act("listen", slot, backlog)
         if result == 0:
+            file.was_shut |= file.state == "shut" and file.holders > 1
             file.state, file.backlog = "listening", backlog
             self.port_of(process, slot, file)
         return result
@@ -256,14 +255,13 @@ class Play:
         listener = self.listener_at(file, kind, port)
         if listener is None and port == self.port_of(process, slot, file):
             raise Skipped("to itself")
-        self.without("shut_listener", file.state == "shut")
         self.without("shut_unasked", file.shut_early or (file.unasked and bool(file.shut)))
         self.without("reset_unasked", file.unasked and file.reset)
         if file.family == "v6":
             if file.mapped and not is_v4("v6", kind):
                 raise Skipped("once IPv4, Linux does not connect it by IPv6")
             file.mapped = file.mapped or is_v4("v6", kind)
-        fresh = file.state in ("new", "bound", "refused", "disconnected")
+        fresh = file.state in ("new", "bound", "shut", "refused", "disconnected")
         if fresh and listener is not None and listener.full():
             raise Skipped("full")
         if fresh and file.port:
@@ -307,12 +305,11 @@ class Play:
 
     def _disconnect(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
-        if file.state == "listening":
-            raise Skipped("a listener")
         self.settle(process, slot, file)
         self.without("disconnected", file.state == "connected")
-        self.without("shut_listener", file.state == "shut")
         result = process.act("disconnect", slot)
+        if result == 0 and file.state == "listening":
+            file.stop_listening()
         if result == 0 and file.state == "connected":
             if file.peer is not None and not file.over:
                 file.peer.after_end, file.peer.reset = file.peer.ended, True
@@ -363,16 +360,14 @@ class Play:
         self.settle(process, slot, file)
         self.without("over", file.over)
         self.without("disconnected", file.state == "disconnected")
-        self.without("shut_listener", file.state == "shut")
-        if file.state == "listening" and file.queue:
-            raise Skipped("somebody waits in its queue")
+        self.without("listener_data", file.state == "shut")
         result = process.act("shutdown", slot, how)
         if result == "ENOTCONN" and file.state != "connected":
             file.shut_early = True
         if result == 0:
             if file.state == "listening":
-                file.state = "shut" if how != 1 else "listening"
-                file.port = 0  # one that was never bound may get another when it listens again
+                if how != 1:
+                    file.stop_listening()
             else:
                 file.shut_down(("r", "w", "rw")[how])
                 if how == 0 and file.peer is not None:
@@ -382,7 +377,6 @@ class Play:
     def _getsockname(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle(process, slot, file)
-        self.without("shut_listener", file.state == "shut")
         self.without("refused_name", file.state == "refused")
         return self.address(process.act("getsockname", slot))
 
@@ -394,8 +388,6 @@ class Play:
 
     def _setsockopt(self, process: _Process, slot: int, level: int, name: int, value: str) -> Any:
         file = self.file(process, slot)
-        late = file.state == "listening" and level == 1 and name in _INHERITED_EARLY
-        self.without("listener_late", late)
         self.without("over", file.over and (level, name) == _IPV6_V6ONLY)
         aborts = (level, name) == _SO_LINGER and value == _RESET
         self.without("linger_late", aborts and file.peer is not None)
@@ -466,7 +458,7 @@ class Play:
     def _queued(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle(process, slot, file)
-        self.without("shut_listener", file.state == "shut")
+        self.without("listener_data", file.state == "shut")
         self.without("disconnected", file.state == "disconnected")
         return process.act("queued", slot)
 
@@ -488,13 +480,13 @@ class Play:
     def _poll(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle_all()
-        self.without("shut_listener", file.state == "shut")
+        self.without("shut_listener", file.polls_as_shut)
         self.without("disconnected", file.state == "disconnected")
         return self.events(file, process.act("poll", slot))
 
     def events(self, file: File | None, mask: Any) -> Any:
         """As poll gave them; without a hang-up that is a known difference."""
-        if file is not None and self.differs("shut_listener", file.state == "shut"):
+        if file is not None and self.differs("shut_listener", file.polls_as_shut):
             return ""
         if file is not None and self.differs("hang_up", file.hangs_up()):
             return "|".join(name for name in mask.split("|") if name != "HUP")
@@ -505,7 +497,7 @@ class Play:
     def _select(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
         self.settle(process, slot, file)
-        self.without("shut_listener", file.state == "shut")
+        self.without("shut_listener", file.polls_as_shut)
         self.without("disconnected", file.state == "disconnected")
         return process.act("select", slot)
 

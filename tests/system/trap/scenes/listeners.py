@@ -717,6 +717,100 @@ def shut_down_listener() -> object:
     return found
 
 
+def disconnect(sock: socket.socket) -> object:
+    return raw("connect", sock.fileno(), bytes(16), 16)
+
+
+def listens(sock: socket.socket) -> int:
+    return sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN)
+
+
+STOPS = {"shutdown": lambda sock: sock.shutdown(socket.SHUT_RD), "disconnect": disconnect}
+
+
+@scene
+def listener_stops_and_listens_again() -> object:
+    found = {}
+    for how, stop in STOPS.items():
+        server = socket.create_server((HOST, own_port()))
+        server.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        name = server.getsockname()
+        for turn in range(2):
+            queued = connect(server)
+            queued.settimeout(LIMIT)
+            seen = [listens(server), stop(server), told(queued.recv, 1), listens(server), disconnect(server)]
+            seen += [told(socket.create_connection, name), told(server.accept), told(server.bind, (HOST, 0))]
+            seen += [server.getsockname() == name, server.listen(), listens(server)]
+            with socket.create_connection(name) as client:
+                accepted, peer = server.accept()
+                seen += [peer == client.getsockname(), accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)]
+            found[f"{how} {turn}"] = [*seen, server.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR)]
+    return found
+
+
+@scene
+def stopped_listener_is_bound_or_connected() -> object:
+    found = {}
+    for how, stop in STOPS.items():
+        server, caller, other, port = listening(), listening(port=own_port()), listening(), own_port()
+        name = caller.getsockname()
+        seen = [stop(server), told(server.bind, (HOST, port)), server.listen(), server.getsockname()[1] == port]
+        seen += [stop(caller), refusal := told(caller.connect, other.getsockname()), listens(caller)]
+        seen.append(refusal or other.accept()[1] == name)  # recent kernels connect no socket that has listened
+        seen += [stop(other), (old := other.getsockname())[0], other.listen(), other.getsockname() != old]
+        with connect(server) as client:
+            found[how] = [*seen, server.accept()[1] == client.getsockname()]
+    return found
+
+
+@scene
+def stopped_listener_is_a_socket_without_a_port() -> object:
+    server, other = listening(family=socket.AF_INET6, host="::"), listening(family=socket.AF_INET6, host="::1")
+    seen = [disconnect(server), told(server.setsockopt, socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)]
+    return [*seen, told(server.bind, ("::1", 0)), told(server.connect, other.getsockname())]
+
+
+@scene
+def child_stops_a_listener_of_its_parent() -> object:
+    server = listening(port=own_port())
+    name = server.getsockname()
+    seen = [Child(lambda: disconnect(server)).answer(), listens(server), told(socket.create_connection, name)]
+    seen += [Child(server.listen).answer(), listens(server)]
+    with socket.create_connection(name) as client:
+        seen.append(server.accept()[1] == client.getsockname())
+    return seen
+
+
+@scene
+def options_change_while_accept_waits() -> object:
+    server, found = listening(), []
+    for is_on in (1, 0):
+        with thread(lambda: server.accept()[0]) as answer:
+            select.select([], [], [], 0.05)
+            server.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, is_on)
+            server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeval(100 * is_on))
+            client = connect(server)
+        with client, answer[0] as accepted:
+            names = socket.SO_KEEPALIVE, socket.SO_SNDTIMEO, socket.SO_RCVTIMEO
+            found.append([accepted.getsockopt(socket.SOL_SOCKET, name, 16).hex() for name in names])
+    return found
+
+
+@scene
+def deferred_connections_wait_for_data() -> object:
+    server = listening()
+    server.setsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT, 100)
+    idle, second = connect(server), connect(server)
+    found: list[object] = [poll(server, 0.1)]
+    second.sendall(b"x")
+    await_data(server)
+    accepted, peer = server.accept()
+    found += [peer == second.getsockname(), accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)]
+    found.append(poll(server))
+    idle.shutdown(socket.SHUT_WR)
+    return [*found, server.accept()[0].recv(1).decode()]
+
+
 @scene
 def receive_timeout() -> object:
     server = listening()
