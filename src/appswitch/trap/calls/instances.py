@@ -32,8 +32,8 @@ from appswitch.trap.transports.held_connects import Reroute
 from appswitch.trap.transports.local_failover import CLOSED, offer
 from appswitch.trap.worker import Worker
 
-#: Room for one connection: a listener with a thread that waits in accept(), or a carrier in its queue. It is None if the
-#: connection is to wait for the client's data first.
+#: Room for one connection: a listener with a thread that waits in accept(), or a carrier in its queue. It is None if
+#: the connection is to wait for the client's data first.
 Slot = Listener | _socket.socket | None
 
 
