@@ -64,7 +64,8 @@ def test_gdb_attaches_and_tracing_resumes(shared: GeneratorSwitch, changing: Pat
     alone = shared.start(gdb(fork.pid), "gdb", MYSELF)
     assert alone.wait() == 1
     assert "Operation not permitted" in alone.errors()
-    assert start_debug(shared, str(fork.pid), "--", *gdb(fork.pid), user=shared.mode.switch_owner).wait() == 0
+    debug = start_debug(shared, str(fork.pid), "--", *gdb(fork.pid), user=shared.mode.switch_owner)
+    assert (debug.wait(), "fail with EINTR" in debug.errors()) == (0, True)
     await_tracing(shared, fork)
     assert fork.do("call") == "0"
     assert "has died" not in shared.cli("logs")

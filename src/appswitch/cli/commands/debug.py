@@ -32,6 +32,7 @@ def main(values: Values) -> int:
     request = AdmitDebugger(target=target)
     connection = connect_switch(values)
     _await_untraced(values, connection.request(request)["result"])
+    print_stderr("until this command ends, a signal can make a call of any of the program's processes fail with EINTR")
     if not command:
         print_stderr(printable(f"a debugger can attach to {target} now: press Ctrl-C here when it has finished"))
         _stay_connected(values, request, connection)

@@ -50,7 +50,7 @@ EXAMPLES = {
     "stop": ("web --drain 30s",),
     "services": ("", "--filter 'name=web-*' --watch"),
     "inspect": ("web",),
-    "debug": ("web -- py-spy dump --pid 4242", "4242 -- gdb -p 4242", "db"),
+    "debug": ("web -- py-spy dump --pid 4242", "4242 -- gdb -iex 'set sysroot /' -p 4242", "db"),
     "flows": ("--to web --since 10m", "--verdict denied --follow"),
     "events": ("--since 1h", "--follow"),
     "top": ("--all-hosts",),
