@@ -327,7 +327,7 @@ def test_starting_a_program_imports_no_library() -> None:
     assert not loaded & heavy
     assert not loaded & {"random", "appswitch.trap", "appswitch.table"}
     light = {"options", "options.program_spec", "options.run_arguments", "options.epoll_trap", "capabilities"}
-    light |= {"sandbox", "sandbox.request", "sandbox.environment"}
+    light |= {"options.fields", "sandbox", "sandbox.request", "sandbox.environment"}
     assert {name.split(".", 2)[2] for name in loaded if name.startswith("appswitch.model.")} == light
 
 
