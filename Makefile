@@ -7,7 +7,7 @@ SHELL := /bin/bash
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
   packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
   coverage differential soak reloads cli-reference python-reference listener-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
-  test-example test-agents test-starter test-app-docker docs clean
+  difference-reference test-example test-agents test-starter test-app-docker docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -396,6 +396,10 @@ python-reference: venv
 # Write docs/reference/listener-options.md from the table of a listener's socket options.
 listener-reference: venv
 	@$(VENV_PYTHON) tools/listener_option_reference.py
+
+# Write docs/reference/rare-differences.md from the table of known differences.
+difference-reference: venv
+	@PYTHONPATH=tests $(VENV_PYTHON) tools/difference_reference.py
 
 # Take the screenshots of docs/guides/observing.md#the-map with the browser tests, and record the README's first example.
 pictures: dev

@@ -11,7 +11,7 @@ from typing import Any
 from support.needs import need
 from support.switch import PATH
 
-from .player.known import for_lane
+from .known import for_lane
 from .programs import Program, told
 
 VIP = "100.64.77.7"

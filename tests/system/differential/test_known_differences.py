@@ -1,7 +1,4 @@
-"""The differences that random programs leave out (player/known.py) are there: who cures one takes it off the list.
-
-Each is in docs/reference/differences.md.
-"""
+"""Each difference that random programs leave out still exists. If you fix one, remove it from known.toml."""
 
 from socket import MSG_WAITALL
 from typing import Any
@@ -10,8 +7,8 @@ import pytest
 
 from support import modes
 
+from .known import LANES, for_lane
 from .lanes import REPLAYS, Lanes
-from .player.known import DIFFERENCES, for_lane
 from .programs import Program
 
 pytestmark = pytest.mark.extended
@@ -56,9 +53,9 @@ SHOWN: dict[str, Program] = {
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 def test_known_differences_are_there_and_are_left_out(lanes: Lanes) -> None:
-    assert SHOWN.keys() == DIFFERENCES.keys()
+    assert SHOWN.keys() == LANES.keys()
     for name, program in SHOWN.items():
-        for transport in DIFFERENCES[name][0]:
+        for transport in LANES[name]:
             natively, here = lanes.both(program, transport, [])
             assert natively != here, f"{name} is no difference over {transport}: {here}"
             # On a busy machine the kernel itself shows now this, now that (lanes.py).

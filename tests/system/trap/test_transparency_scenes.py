@@ -7,6 +7,7 @@ import pytest
 
 from support.program import wait_until
 from support.switch import Switch
+from system.differential.known import OVER_TCP, SCENES
 
 FILES = (
     "listeners.py",
@@ -17,12 +18,6 @@ FILES = (
     "streams.py",
     "inherited.py",
 )
-
-OVER_TCP = (
-    "connect_without_restart",
-    "connect_by_python_with_a_handler",
-)
-"""Scenes in which a signal interrupts a blocking connect() at a full accept queue. Over TCP it does not continue."""
 
 
 @pytest.mark.extended
@@ -78,13 +73,14 @@ DIFFERENCES = {
     "accept_with_timeout_and_restart": "fd",
     "other_calls_are_interrupted": True,
 }
-"""What docs/reference/differences.md owns up to. Who cures one moves its scene to the others."""
+"""What each scene of a known difference sees. If you fix one, move its scene to one of `FILES`."""
 
 
 @pytest.mark.extended
 def test_known_differences_are_those_and_no_others(
     switch: Switch, native: Callable[..., dict[str, object]], play: Callable[..., dict[str, object]]
 ) -> None:
+    assert DIFFERENCES.keys() == SCENES
     expected = native("differences.py")
     assert [name for name in expected if expected[name] == DIFFERENCES[name]] == []
     assert play(switch, "differences.py", options=("--transport", "unix")) == DIFFERENCES

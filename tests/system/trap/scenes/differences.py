@@ -1,4 +1,4 @@
-"""Where a program that looks closely can tell: what the manual and the docstrings say, as scenes."""
+"""Scenes that show known differences from native sockets. tests/system/differential/known.toml lists each of them."""
 
 import ctypes
 import os
@@ -95,7 +95,7 @@ def accept_with_timeout_and_restart() -> object:
 
 
 KEPT: list[object] = []
-"""Buffers into which an answer may still be written after its call gave EINTR (trap/generators/seccomp.py)."""
+"""Buffers into which an answer may still be written after its call gave EINTR (`write_after_eintr` in known.toml)."""
 
 
 @scene
