@@ -1,7 +1,4 @@
-"""Lets a process of the switch repair what it has missed while it was out of descriptors.
-
-The process may restart for that. If a program remains affected, `status` names it in a warning.
-"""
+"""Lets a process of the switch repair what it has missed while it was out of descriptors."""
 
 from __future__ import annotations
 

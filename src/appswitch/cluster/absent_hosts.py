@@ -2,14 +2,6 @@
 
 A host is *absent* if it was saved before this router started, and has not been seen since. It counts as a failed
 member. After a day of failure or absence, a host is *missing*: it is no member any more, but is still retried.
-
-`status` and `doctor` name the missing hosts without changing their exit codes, and `status -o json` has all of them in
-`cluster.missing`.
-
-In an unencrypted cluster, up to three members repeat a `members remove` for the hosts that are away. If all of them
-restart at once, a host that missed the removal still names the removed host, until the command is repeated there.
-
-Commands for all hosts do not wait for a missing host. A host that has run `down` or `leave` does not become missing.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ Nonces are random, so a key may seal at most 2^32 packets (gossip.seal). No host
 multiplies its own packets by the number of hosts, and adopts any higher count that another host reports. The busiest
 host's count is therefore never below the true sum, and includes the packets of hosts that have left.
 
-The cluster switches to a new key when it has used half of the 2^32 packets.
+A key is due for rotation when its count reaches half of that limit.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Writes the list of cluster members to the service table, where `appswitch members` reads it.
 
 Gossip supplies each `Member`. The `mirror` has what other hosts have replicated to this one, such as program counts.
-
-The count of another host's programs may be 3 seconds old.
 """
 
 from __future__ import annotations

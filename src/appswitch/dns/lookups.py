@@ -2,10 +2,6 @@
 
 One getaddrinfo() sends A and AAAA queries for the name and for each search domain, and may retry them. All of these
 begin with the same label. The lookup has failed if none was answered and no further query follows.
-
-AppSwitch does not record a container's failed DNS lookup if a name with the same first label resolves for that
-container at the same time. For example, a failure of `db.example.com` is missed while `db.shop` resolves, because the
-two look like one lookup that tries several search domains.
 """
 
 from __future__ import annotations

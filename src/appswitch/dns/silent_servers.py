@@ -7,7 +7,7 @@ before they take the next resolver's answer. This lasts until the first resolver
 The fault may be a dead zone's, and not the resolver's. So the silence covers only the smallest domain that contains all
 the unanswered names. For a dead resolver, that soon becomes the root.
 
-The switch is more careful when a later resolver says that a name does not exist, because the silent resolver might be
+The wait is longer when a later resolver says that a name does not exist, because the silent resolver might be
 the only one that knows the name. Such a lookup waits for the full timeout, unless the silent resolver has left eight
 questions in a row unanswered.
 """

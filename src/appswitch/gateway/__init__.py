@@ -15,8 +15,4 @@ the result of a connect(). On a host that is no gateway, the process starts only
 UDP client's instance for the next process, which reopens the conversations.
 
 Ingress and egress have separate limits (`limits.py`), so that neither starves the other.
-
-**An instance that refuses** an outside client, or does not answer for 1.5 s, is skipped. If all instances fail, or the
-policy denies the client, its connection is accepted and then reset. If another process holds a published port, the
-gateway tries to take it every second.
 """

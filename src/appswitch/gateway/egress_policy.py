@@ -1,9 +1,6 @@
 """Decides which outside destinations an egress gateway connects to for the programs of other hosts.
 
 The program's own host has already applied policy. The gateway applies it again, and also protects its own host.
-
-`appswitch resolve` does not know what a gateway refuses in order to protect its host, so a connection that it shows as
-allowed can still fail.
 """
 
 from __future__ import annotations

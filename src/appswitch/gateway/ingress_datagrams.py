@@ -3,10 +3,6 @@
 The gateway exchanges them with the relay (the UDP forwarding process) on the instance's host; an epoch is the random id
 of one run of a relay, and `row.real` its address. A client's first datagram chooses its instance, and
 `saved_clients.py` keeps that choice for the next gateway process.
-
-If an outside client sends from port 53, the server sees another source port.
-
-At a published port, a gateway drops datagrams that have a program's address as their source.
 """
 
 from __future__ import annotations

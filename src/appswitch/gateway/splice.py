@@ -6,7 +6,7 @@ process no further memory.
 
 A pair is closed only once its data is delivered. If one socket fails, the other first gets all that was read from it.
 
-The gateway does not close idle TCP connections, but sends keep-alive probes after 5 minutes.
+An idle pair is never closed, but gets keep-alive probes after 5 minutes.
 """
 
 from __future__ import annotations

@@ -9,9 +9,6 @@ the parts in which they disagree, however much the others change. A member looks
   comparison (sync.py). Comparisons of the same difference become ever rarer, because they may be futile.
 
 Only the ack that ends a member's own probe counts, and comparisons have a rate limit, so peers cannot cause much work.
-
-In addition, each host compares its table with that of a random other host every 30 s, or less often in a cluster of
-more than 32 hosts.
 """
 
 from __future__ import annotations

@@ -5,7 +5,4 @@ the handshake with an egress gateway. The UDP relay wraps each packet as a `data
 long. `party` encodes the client's attributes, `keys` authenticates headers, `window` rejects replays, and `refused` has
 the exceptions. `balancer` reads the plain PROXY header of an external load balancer, and `http_connect` has the
 handshake with an HTTP proxy.
-
-The authentication of connections and datagrams does not depend on the hosts' clocks, and neither does the encryption of
-gossip. Forged, replayed and misdirected traffic is counted in the `header_…` and `udp_…` counters.
 """

@@ -1,8 +1,4 @@
-"""The HMAC keys that authenticate the headers of connections and datagrams between hosts.
-
-In a secure cluster, the shared key serves only to distinguish a member's switch from the other users of that member's
-host.
-"""
+"""The HMAC keys that authenticate the headers of connections and datagrams between hosts."""
 
 from __future__ import annotations
 

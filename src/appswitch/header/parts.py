@@ -2,9 +2,6 @@
 
 Each part is a complete datagram (datagram.py) with the original's fields, except that it has FIRST or REST in its kind,
 half of the payload, and its own counter. The second part's counter is the first's plus one.
-
-A datagram that fits the path between two hosts needs no IP fragments, unless the client's tags exceed about 500 bytes.
-It may travel in two parts instead, and is lost if either part is lost.
 """
 
 from __future__ import annotations

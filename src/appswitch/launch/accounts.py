@@ -2,11 +2,6 @@
 
 No program can reach nscd(8), whose socket also resolves hosts, and a sandbox reaches no daemon at all. Without its user
 a program has no home folder, and ssh refuses to start. native/launcher/accounts.c does the same in C, for nscd.
-
-The program's copies of those files are read-only, and have the entries as they were at its start.
-
-If the user comes from a lookup daemon that is hidden, the program knows the user's own entries, but not that daemon's
-other accounts.
 """
 
 from __future__ import annotations

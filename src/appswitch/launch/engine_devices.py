@@ -2,10 +2,6 @@
 
 The device that leads to the relay imitates the engine's first device. Each further one is a
 macvlan device on top of it, so that the relay needs only one descriptor, and picks the device by its MAC address.
-
-Unlike the real devices, the imitations have the IPv6 link-local address `fe80::1`, and no ARP entries. After heavy UDP
-traffic, a container may also see an interface `as1`. Containers that share a virtual IP may see nftables tables that
-the switch has added.
 """
 
 from __future__ import annotations

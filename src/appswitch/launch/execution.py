@@ -1,7 +1,4 @@
-"""Finds a program and executes it in this process, as execvp(3) does. It imports almost nothing, for a fast start.
-
-The program gets the default actions for SIGPIPE and SIGXFSZ, even if the process that started it ignored them.
-"""
+"""Finds a program and executes it in this process, as execvp(3) does. It imports almost nothing, for a fast start."""
 
 from __future__ import annotations
 

@@ -6,10 +6,6 @@ changed. native/launcher/namespaces.c does the same in C.
 
 An *acceptor* is a TCP listener in the namespace, which the switch uses to create connected socket pairs there. An
 *engine* is Docker, Podman or containerd. A container's program also gets the addresses that its engine assigned.
-
-The device, `as0`, has an MTU of at least 65,521. Root's programs also have `as1`. `net.ipv4.tcp_fastopen` is 0, and
-TCP_FASTOPEN_CONNECT has no effect. Where /proc/sys is read-only, the program gets the kernel's defaults for
-`ip_local_port_range` and `max_dgram_qlen`. If /sys is read-only too, /sys/class/net lists the host's interfaces.
 """
 
 import errno

@@ -3,8 +3,6 @@
 Both accept a file only if root or the user owns it. In a user namespace, root's files appear as owned by nobody. So
 those that pass the check outside are copied before the namespace is entered, and the copies are mounted over them.
 native/launcher/root_files.c does the same in C.
-
-gpg and X servers check the owners of files too, but only print a warning.
 """
 
 from __future__ import annotations

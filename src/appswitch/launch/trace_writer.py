@@ -1,10 +1,6 @@
 """The process that writes a program's trace to its file or to standard error, for `run --trace`.
 
 The worker sends it each line through a socket. So the switch never holds the file, whose file system may hang.
-
-The process runs as the program's user, and may write the last lines just after the program has exited. If the file
-system hangs, the process remains until that answers or is unmounted with `umount -f`. So may the processes
-`appswitch-note` and `appswitch-close`.
 """
 
 from __future__ import annotations

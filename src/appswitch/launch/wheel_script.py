@@ -2,8 +2,6 @@
 
 A wheel cannot do that itself: the installer writes the script's first line, and runs none of the package's code. So
 the command does it when its owner first runs it. Each installation writes a new script, and uninstalling removes it.
-
-If the installation's path contains a space, the launcher is not used, and programs start more slowly.
 """
 
 from __future__ import annotations

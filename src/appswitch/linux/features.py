@@ -2,14 +2,6 @@
 
 Tests can disable features by listing them, separated by commas, in APPSWITCH_WITHOUT. `appswitch up` and `appswitch
 run` read that variable once at startup. Each wrapper checks `left_out` before it first uses its feature.
-
-Without these features, AppSwitch is slower:
-
-- `epoll-reader` needs root's switch, and a kernel with BTF. Without it, servers with many sockets connect slowly.
-- `sync-wake-up` needs Linux 6.6. Without it, each trapped call is slower.
-- `udp-offload` needs Linux 6.6, with the switch and its programs running as root. Without it, UDP between programs and
-  repeated lookups are slower, because every datagram passes through the relay.
-- `tun` needs permission to open /dev/net/tun. Without it, programs start more slowly.
 """
 
 ENVIRONMENT = "APPSWITCH_WITHOUT"

@@ -11,10 +11,6 @@ A name with a dot, or an address outside the virtual range, may be a real server
 a secure cluster holds those, and not if the program was stopped on purpose. If a name is held and its address is not,
 it resolves to the instance address that its program will get again, because a client such as nginx keeps the answer.
 
-A container without `appswitch.*` labels does not see held names, just as it does not see a stopped container's under
-runc. A switch forgets its holds if it is stopped while no program runs. In a cluster, it learns them again from other
-hosts.
-
 Each user of each host has at most `MAX_PER_USER` holds, and all have `MAX_HOLDS`. At either limit, the oldest is
 released early. Reservations for absent hosts are not affected.
 """

@@ -7,8 +7,6 @@ program's connections still come from it. Both are hashes, so a program that res
 The addresses of single instances come from the range of the virtual IPs, and can fill at most half of it. One name can
 have about 2,000 of them on one host. For any further instance, DNS gives the service's virtual IP, which leads to any
 instance.
-
-An instance without a hostname appears under a generated name, such as `100-70-1-3.instances.web.appswitch`.
 """
 
 from __future__ import annotations

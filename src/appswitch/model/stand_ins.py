@@ -1,8 +1,6 @@
 """Derives *stand-in addresses*, which a program behind a proxy gets for the names that the host cannot resolve.
 
 A connection to one becomes a CONNECT for its name. The address is a hash of the name, so no restart changes it.
-
-No packet is ever sent to such an address, and other programs cannot use it.
 """
 
 from __future__ import annotations

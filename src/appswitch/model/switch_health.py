@@ -3,9 +3,6 @@
 Each problem has a *kind*, from which two verdicts follow. A switch is *live* unless it has a problem that restarting a
 process cures. It is *ready* unless a problem of this host keeps it from serving. Other hosts and programs affect
 neither.
-
-A mere warning, such as that no admin host is up, changes the exit code of neither `status` nor `doctor`. If the
-supervisor does not answer within 8 s, `status` says why, and exits with 1.
 """
 
 from __future__ import annotations

@@ -8,12 +8,6 @@ moves, if the gateway refuses, is silent for 1.5 s, has no route, or cannot reac
 one can. In the last case, new programs avoid that gateway for 10 s. The program stays if its gateway is merely at its
 limit of connections, or if no gateway reaches the destination; then all are tried in turn, with the timeout doubled in
 each round. A drained gateway keeps its open connections and conversations.
-
-Only TCP connections can reveal that a gateway's uplink is dead, so a program that uses only UDP does not move for that
-reason.
-
-If all egress gateways are drained, connections fail with `ENETUNREACH`. While a secure cluster has no egress gateway
-left, programs with `--egress gateway` cannot look up outside names either.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 That process starts a manager, and then executes `appswitch run`, which executes Python again. It keeps its pid and its
 terminal, so debuggers and signals work as usual, and the manager sees it exit.
-
-Without xdist, pytest therefore starts twice, although the tests run only once. Workers of xdist reach a server of the
-main process if it was opened on a random port before they started.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""The option and the variable that turn the plugin off. This module must load on every operating system.
-
-The plugin never turns itself off. On other systems than Linux, `appswitch.testing` can be imported, but `Network()`
-raises `SwitchError`.
-"""
+"""The option and the variable that turn the plugin off. This module must load on every operating system."""
 
 import os
 

@@ -11,12 +11,4 @@ process continue. Bursts wait in the queues of `device_queue.py` and `socket_que
 `program.py` is the relay's record of a program. An exec or a pod's next container is a further program in the same
 network namespace, and the relay serves that namespace as its oldest program (`shared_devices.py`). What else
 containers need attaches through `container_hooks.py`.
-
-A program can notice these differences, besides those in docs/reference/differences.md:
-
-- Datagrams may arrive out of order at the moment when the kernel takes a conversation over.
-- IP_PKTINFO gives the interface `as0`.
-- Over IPv6, a sender without an IPv6 address appears as `fe80::1`.
-- With UDP_GRO, it may get datagrams together that were sent one by one.
-- A datagram that passes through a gateway gets a new TTL.
 """

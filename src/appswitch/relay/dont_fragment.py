@@ -1,9 +1,5 @@
 """Remembers which UDP sockets of a program forbid fragments. Workers report the options, but nobody reports a close.
 
-Datagrams leave in fragments despite the option under the kernel generator, through a gateway, from a port that a
-container has bound, and after the relay has restarted. They also do so if the socket has SO_REUSEADDR or SO_REUSEPORT,
-or if it forbids fragments only after its first datagram or by a control message.
-
 A socket forbids fragments with `IP_PMTUDISC_DO`, `IP_PMTUDISC_PROBE`, their IPv6 forms, or `IPV6_DONTFRAG`. It then
 learns the MTU of its path to the outside as it would from a router: its first datagram that is too long is dropped, and
 afterwards the socket gets `EMSGSIZE` and the right `IP_MTU`.

@@ -5,8 +5,6 @@ confirms it. Only then does this host announce the ring to the others.
 
 A key may safely seal only a limited number of packets (cluster/key_usage.py), so the primary key is rotated before
 that. The old one stays in the ring for decryption, so that hosts that were down, and issued join tokens, still work.
-
-If the key cannot be rotated, for example because the ring is full, the log says what to do.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 An attempt is one ping by TCP, which a host can answer even if this one has missed a change of the key. States are
 exchanged only with a host that has answered.
-
-A host looks only for hosts that it has once seen alive, at their last addresses. A cluster of ten merges within 10 s of
-the end of a partition or a power cut.
 """
 
 from __future__ import annotations

@@ -3,10 +3,6 @@
 Software for localhost has no keepalive, because there a dead peer always closes. A host that has lost power, or whose
 program has died during a long partition, never does. The answer to a probe comes from that host's kernel, so it is
 exact for clients and servers, and whichever version its switch has.
-
-The probe is a TCP keepalive, so a program can see `SO_KEEPALIVE` set for a moment after a host has returned, or after
-either switch has restarted. It fails behind a firewall that drops packets of unknown connections, and if a host of an
-unencrypted cluster has a new address.
 """
 
 from __future__ import annotations

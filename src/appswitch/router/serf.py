@@ -3,9 +3,6 @@
 Serf agents see the host as alive, failed or left, and `appswitch members` lists them. Serf's messages have no effect on
 the AppSwitch cluster, whose gossip, keys and rows are never sent there. The Serf side may therefore be unencrypted, or
 use a key that others know.
-
-The agents learn only the hosts' names, addresses and states, and the tags `role`, `appswitch` and `cluster`. A host has
-no network coordinates.
 """
 
 from __future__ import annotations

@@ -3,10 +3,6 @@
 It forks each supervisor, which thus inherits the state. If the keeper dies, the supervisor executes a new one
 (`supervisor.keeper_link`). An upgrade executes the new version's keeper in the same way, in the old keeper's process.
 If the supervisor is in a crash loop, the keeper stops the switch.
-
-While the keeper is dead, a program that binds a port which was just closed waits until it is back.
-
-A restarted process has the same version as before, even if the installation was replaced.
 """
 
 from __future__ import annotations

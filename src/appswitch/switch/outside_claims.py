@@ -1,6 +1,6 @@
-"""Compares claims and holds with the host's current routes and resolvers. model/outside_claims.py makes the decision.
+"""Compares claims and holds with the host's current routes and resolvers.
 
-A warning changes no command's exit code. `status` and `doctor` also cover other hosts' programs.
+model/outside_claims.py makes the decision.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 `lsof` and `fuser` name the worker for a published port, but the worker's replacement gets the port again. The switch
 cannot know which port the user meant, so it names all of that worker's. This module does no I/O.
-
-`lsof -ti:PORT` also names each process that has a connection at the port, such as a browser, unless it has
-`-sTCP:LISTEN`.
 """
 
 from __future__ import annotations

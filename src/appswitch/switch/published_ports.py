@@ -10,14 +10,7 @@ listens for as long as any of them runs.
 The supervisor and the keeper hold only wrappers of these sockets (`linux.sockets.wrapped`). A user who kills the
 processes that have a port thus hits only workers, which are replaced.
 
-With `--expose 8080:80`, `appswitch ps` warns if the program does not listen on port 80 after 30 s.
-
-Besides the worker, `lsof` may name a server that shares a published port, or the gateway process, if it has a
-connection there.
-
 Each published port counts as up to two of the descriptors that the switch's user has in flight (unix(7)).
-
-If a user kills a worker to free its port, `appswitch status` says for 10 minutes how to free that port.
 """
 
 from __future__ import annotations

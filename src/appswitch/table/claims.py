@@ -9,7 +9,7 @@ The databases are:
     names     name -> [[stamp, host, virtual IP], ...], earliest first
     meta      the latest stamp, this host's name, and the host name for which claims were last settled
 
-So if two users take one name or address during a partition, the first keeps it. The other's programs are then
+If two users take one name or address during a partition, the first keeps it. The other's programs are then
 unreachable until they are restarted, or the first user's programs end.
 """
 

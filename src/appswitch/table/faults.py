@@ -2,8 +2,6 @@
 
 Each hit is a write transaction, so `--first` is exact across processes, and no hit follows a fault's end. A process
 imports this module only once `Table.has_faults` is true.
-
-Faults survive an upgrade or a crash of the switch, but not `appswitch down`.
 """
 
 from __future__ import annotations

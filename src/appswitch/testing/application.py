@@ -1,9 +1,4 @@
-"""The handle of an application (app.toml or a Procfile) in a private network.
-
-Under `--appswitch`, an application runs without a port of the machine that another program has. Meanwhile, tests cannot
-reach that program at this port of localhost, even as a host port. A test that is allowed the machine's own address does
-reach it.
-"""
+"""The handle of an application (app.toml or a Procfile) in a private network."""
 
 from __future__ import annotations
 

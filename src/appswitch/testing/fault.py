@@ -1,8 +1,4 @@
-"""The handle of an injected fault.
-
-Where `appswitch fault add` would print a warning, for example about a name that no program has yet, `Network.fault`
-issues a `RuntimeWarning`.
-"""
+"""The handle of an injected fault."""
 
 from __future__ import annotations
 

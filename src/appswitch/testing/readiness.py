@@ -1,7 +1,4 @@
-"""Waits until a program is ready. It asks the switch, so the program sees no connection and no fault counts a hit.
-
-A health check that is given as `health` runs twice a second.
-"""
+"""Waits until a program is ready. It asks the switch, so the program sees no connection and no fault counts a hit."""
 
 from __future__ import annotations
 

@@ -4,8 +4,6 @@ It is a subreaper (prctl(2)), so daemons such as the switch stay its descendants
 owner, so a test that waits for all of its children does not wait for it.
 
     python -m appswitch.testing.reaper OWNER_PID OWNER_PIDFD OWNER_STDERR [OPTION OF `appswitch up`]...
-
-The switch, and any processes that the tests have left behind, therefore end a moment after pytest does.
 """
 
 from __future__ import annotations

@@ -88,7 +88,7 @@ def pry(docker: Machine, c_program: Callable[..., Path]) -> Path:
 
 
 def check_confinement(docker: Machine, pry: Path) -> None:
-    """Try the ways past the switch that appswitch/launch/__init__.py lists. Docker's seccomp profile must hide none."""
+    """Try the ways past the switch that docs/reference/security.md lists. Docker's seccomp profile must hide none."""
     options = f"--network dual --cap-add SYS_ADMIN --security-opt seccomp=unconfined -v {pry}:/pry"
     docker.sh(f"{RUN} -d --name prying {options} {BOX}")
     allowed, denied, apply = "172.30.0.1 8099", "172.30.0.1 8098", "appswitch policy apply - >/dev/null <<<"

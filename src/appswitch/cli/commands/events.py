@@ -1,7 +1,4 @@
-"""`appswitch events`: lists the services, programs, hosts, policies and keys that were added, removed or changed.
-
-Each host keeps its own events, so the events of a failed host are missing until it is back.
-"""
+"""`appswitch events`: lists the services, programs, hosts, policies and keys that were added, removed or changed."""
 
 from __future__ import annotations
 

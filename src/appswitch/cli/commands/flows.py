@@ -1,8 +1,4 @@
-"""`appswitch flows`: lists recent TCP connections and UDP conversations, with the verdict on each.
-
-With `--all-hosts`, a host that does not answer is named in a warning, and the exit code is still 0. The flow of an
-outside client is recorded on the host where it comes in.
-"""
+"""`appswitch flows`: lists recent TCP connections and UDP conversations, with the verdict on each."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""`appswitch reservations`: lists or releases what stays reserved for ended programs, and for absent hosts.
-
-A release applies to all hosts that answer, or in a secure cluster to this host only, unless it is an admin. Under
-root's switch, other users can release only their own programs' names.
-"""
+"""`appswitch reservations`: lists or releases what stays reserved for ended programs, and for absent hosts."""
 
 from __future__ import annotations
 

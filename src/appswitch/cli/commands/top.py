@@ -1,8 +1,4 @@
-"""`appswitch top`: shows the traffic of each service, busiest first, as a live screen or as one snapshot.
-
-Each host counts the connects of its own clients, and the open connections of its own servers.
-`--all-hosts` adds these numbers up.
-"""
+"""`appswitch top`: shows the traffic of each service, busiest first, as a live screen or as one snapshot."""
 
 from __future__ import annotations
 

@@ -1,8 +1,4 @@
-"""`appswitch ui`: serves a live map of the traffic between services on loopback, and opens it in a browser.
-
-The browser that `ui` starts gets in by its user instead of the link's secret, because everybody can read its command
-line.
-"""
+"""`appswitch ui`: serves a live map of the traffic between services on loopback, and opens it in a browser."""
 
 from __future__ import annotations
 

@@ -1,10 +1,4 @@
-"""Finds and reads the files of profiles.
-
-A profile may have up to 1 MiB, and `run` warns of one without keys. With `--user`, the profile is root's, and the home
-belongs to that user.
-
-`appswitch profile add` never overwrites a file.
-"""
+"""Finds and reads the files of profiles."""
 
 from __future__ import annotations
 

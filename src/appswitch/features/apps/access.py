@@ -1,9 +1,6 @@
 """Decides who may control an application: its user, but no program with an allow list or a sandbox.
 
 A caller is known by the network namespace of its socket. An accepted Unix socket is in the namespace of its client's.
-
-Only the switch knows which programs have an allow list or a sandbox. While it is down, no program under AppSwitch can
-therefore control an application.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Builds and executes the `appswitch run` command line that starts a part (one entry of app.toml).
-
-`APPSWITCH_NEEDS` names the parts that a part needs. The switch gives it another worker than theirs.
-"""
+"""Builds and executes the `appswitch run` command line that starts a part (one entry of app.toml)."""
 
 from __future__ import annotations
 

@@ -2,11 +2,6 @@
 
 A copy's directory (`state.py`) is in the state home of the shell that started it. Other shells find it through the
 recorded state homes, and through its runner, whose standard error is a file in that directory in all releases.
-
-This also works under cron or `su`. If an account has no home folder, the place of the logs depends on `HOME` and
-`XDG_STATE_HOME`. To read the logs of a stopped copy, these must be set as they were at its start.
-
-If a switch is chosen with `--run-dir`, `--switch` or `APPSWITCH_RUN_DIR`, commands see only the copies of that switch.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """Adds *host ports*, the ports of the machine's localhost that parts may reach, to an application's plan.
 
 Those of `app up --host-ports` are remembered in a file of the user's, for all worktrees of the git repository.
-
-With `all`, a part's health command cannot reach the machine's localhost until that part listens, so that the machine's
-server cannot make it pass.
 """
 
 from __future__ import annotations

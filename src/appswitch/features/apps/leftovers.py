@@ -1,8 +1,6 @@
 """Stops an application's parts (its entries in app.toml) after the runner process that supervised them is gone.
 
 `copy_digest` identifies the running application. A *managed* program is one that a runner has started.
-
-If the runner, `appswitch-app`, is killed, the next `app down` or `app up` ends the parts that it has left behind.
 """
 
 from __future__ import annotations

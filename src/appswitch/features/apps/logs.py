@@ -1,7 +1,4 @@
-"""Keeps the output of an application's parts in rotating logs, and sanitizes text for a terminal.
-
-If the user deletes the log files or their folder, they are created again.
-"""
+"""Keeps the output of an application's parts in rotating logs, and sanitizes text for a terminal."""
 
 from __future__ import annotations
 

@@ -1,9 +1,4 @@
-"""Stores the set of an application's parts that belong on this host, as `app up --only` has named them.
-
-A host that has never used `--only` begins with the parts that it runs.
-
-On a host without parts, `app run` starts none, and runs its command on the localhost of the other hosts' parts.
-"""
+"""Stores the set of an application's parts that belong on this host, as `app up --only` has named them."""
 
 from __future__ import annotations
 

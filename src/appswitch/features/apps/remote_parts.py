@@ -3,8 +3,6 @@
 The service table has their listeners and the labels of the running parts. Only their own hosts know the rest, such as
 the health of a part that does not listen. Hosts up to 0.5.0 publish only listeners, and can only list their programs.
 
-For a part that runs elsewhere, `app logs` and `app down` name its host on standard error.
-
 An instance on another host is `ready` if it passes its health check, or listens if it has none, and `running` if it
 neither listens nor reports a health check. It is `starting`, `unhealthy`, `draining` or `stopping` if its health keeps
 new clients away. A step that has finished there is `done`.

@@ -2,12 +2,6 @@
 
 Each unit runs `appswitch app exec`, which reads the file and waits for its part's dependencies on any host. Thus no
 secret from .env is copied into a unit, and a missing host does not delay the boot. A *part* is one entry of app.toml.
-
-A part's `stop-timeout` becomes its unit's `TimeoutStopSec=`, with 10 s added for the drain.
-
-An export is refused if one of its units would have the name of an existing unit, such as a package's unit in
-`/usr/lib/systemd`. It replaces only units that were exported from the same app.toml. To avoid a collision, give the
-application another name with `--as`.
 """
 
 from __future__ import annotations

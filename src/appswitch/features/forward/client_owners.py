@@ -2,8 +2,6 @@
 
 The kernel shows a closed socket's user only until its FIN is acknowledged, which after data takes 40 ms. So while
 clients are queued, a thread keeps listing the sockets that are closing, and remembers their users.
-
-From Linux 6.17 on, such a client is lost only if the forwarder is stalled for those 40 ms.
 """
 
 from __future__ import annotations

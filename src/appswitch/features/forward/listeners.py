@@ -1,7 +1,4 @@
-"""Opens a forwarder's ports, on the machine's loopback or under its name, and accepts their clients.
-
-Each connection takes two of the forwarder's descriptors. At its hard limit, further clients wait.
-"""
+"""Opens a forwarder's ports, on the machine's loopback or under its name, and accepts their clients."""
 
 from __future__ import annotations
 

@@ -1,9 +1,4 @@
-"""The near end of `forward --via`: logs in, sends clients through the tunnel, and reconnects when it is lost.
-
-The program on the other host ends with its link.
-
-After a silent loss, the new login avoids the ssh masters that were running, so it may ask for a second factor.
-"""
+"""The near end of `forward --via`: logs in, sends clients through the tunnel, and reconnects when it is lost."""
 
 from __future__ import annotations
 

@@ -2,8 +2,6 @@
 
 One thread for each kind of object watches the API server, and the main thread reports the changes. Each report renews a
 lease. If the lease expires, the switch leaves traffic to the pod network and kube-proxy.
-
-When a pod's label changes, the new tag applies to new connections immediately.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 A connection first sends the whole state, then changes; None deletes an entry. A nonzero `lease` completes a report, and
 is the seconds for which it holds. After that, ClusterIPs fall back to kube-proxy and pods to the pod network. Open
 connections are not affected.
-
-While the agent is not running, its last report decides which Services need no entry in an allow list.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 Objects are kept as plain JSON, which is much faster than the library's model classes. READERS has the function that
 parses each kind. Each `Update` may carry the time until which the objects are `confirmed` to be current.
-
-The watches are renewed every 4 seconds, in order to notice an API server that has stopped answering.
 """
 
 from __future__ import annotations

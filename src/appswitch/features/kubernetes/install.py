@@ -2,8 +2,6 @@
 
 A release is a directory with its own Python and libraries. It has the same path in the image and on the host, and its
 name ends with a digest of its contents. Every step is idempotent.
-
-A pod that is scheduled to a new node before the installer has finished waits until the kubelet tries to start it again.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Keeps the node's switch up, from the DaemonSet's privileged container, and reports its state to the probes.
-
-An agent that hangs is restarted. A process of the switch is restarted if it hangs, or if it has run out of file
-descriptors.
-"""
+"""Keeps the node's switch up, from the DaemonSet's privileged container, and reports its state to the probes."""
 
 from __future__ import annotations
 

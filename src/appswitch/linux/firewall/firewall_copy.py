@@ -3,11 +3,8 @@
 The program runs in a namespace of its own, where `nsenter`, a privileged exec and the program itself add rules. Its TCP
 packets only cross the engine namespace, so the rules must be there too. A namespace is given by a socket in it.
 
-Copying fails beyond 8 MiB, or if both namespaces have rules in the same table of iptables-legacy.
-
-It also fails with more than 1,024 routes and qdiscs. A qdisc that is added with `nsenter -t PID -n` handles each UDP
-datagram twice, because UDP passes both the qdisc and its copy. A delay of 100 ms, for example, becomes 200 ms. ipsets
-are not copied.
+Copying fails beyond 8 MiB or 1,024 routes and qdiscs, or if both namespaces have rules in the same table of
+iptables-legacy. ipsets are not copied.
 """
 
 from __future__ import annotations

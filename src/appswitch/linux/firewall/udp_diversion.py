@@ -16,9 +16,6 @@ address family gets this table, with one `dup` rule for each address:
     }
 
 The kernel accepts ::1 from no device but loopback, so packets with that address come back through a raw socket.
-
-This uses the kernel modules `nft_socket`, `nft_dup_ipv4` and `nft_dup_ipv6`, and the switch logs a warning if they are
-missing.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Uses Landlock (landlock(7)) to deny a program TCP connect(), which would bypass the switch, and signals to others.
-
-Without Landlock, a hostile program can put a socket of the host behind a file descriptor while the switch checks a
-connect() on that descriptor. It soon wins that race.
-"""
+"""Uses Landlock (landlock(7)) to deny a program TCP connect(), which would bypass the switch, and signals to others."""
 
 from __future__ import annotations
 

@@ -3,11 +3,6 @@
 A program that wins a race can make the kernel run its connect() on such a socket, which belongs to the host's or an
 engine's network. Landlock prevents that, but also hides the processes of one container from each other. A cgroup hook
 follows the socket instead of its holder, so a hook on the switch's own control group does the same and nothing else.
-
-If a switch without the hook adopts containers from a switch that had it, it ends those containers, because nothing
-would confine them any more.
-
-Without the hook, a container stays under Landlock. That can also happen with `--pid`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Lets a command of root read a file whose path another user has supplied.
-
-Root follows an ordinary user's symbolic link only with that user's rights, if it leads to an `@FILE` of `run` or
-`allow`, a proxy's password file, a profile, a policy, a settings file, an exported authority, a log, or a container's
-/etc/hosts or /etc/resolv.conf. Root's `allow` reads the profile of a member's program as that member.
-"""
+"""Lets a command of root read a file whose path another user has supplied."""
 
 from __future__ import annotations
 

@@ -1,8 +1,6 @@
 """The tags that make a program a *part* (one entry) of an application file (docs/guides/apps.md).
 
 In a `strict` application, a part may reach only the parts that it lists as its needs.
-
-`appswitch tag` cannot change these tags.
 """
 
 from __future__ import annotations

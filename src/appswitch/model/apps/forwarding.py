@@ -2,9 +2,6 @@
 
 Each user has a separate view of a port. The user's applications come first (`focus.py`). Among the user's programs, the
 first to listen keeps the port for as long as it listens.
-
-If another program has opened the port with `--open`, its URL still leads to it, and plain `localhost` leads to the
-program with `--forward`.
 """
 
 from __future__ import annotations

@@ -3,11 +3,6 @@
 A host has a singleton from its start until `app down` there, also while the part or the host is down. Every host keeps
 and publishes all assignments, so that they outlast any one host. Of two assignments, the higher generation wins, unless
 the policy's owners refuse its host.
-
-A singleton can run twice if a host runs 0.5.0 or older. Those versions reject a file with the key, and check nothing
-without it.
-
-Adding or removing the key `singleton` counts as a change of the part, so the next `app up` restarts it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""A host's real addresses, and the ports that native servers hold there. Each member of a cluster publishes its own.
-
-When a client connects to a member's real address, at a port that a program of its own name serves on that member, it
-reaches that program, unless a native server listens there, or the policy reserves that address for another owner.
-"""
+"""A host's real addresses, and the ports that native servers hold there. Each member of a cluster publishes its own."""
 
 from __future__ import annotations
 

@@ -7,9 +7,6 @@ carry, such as a connection to a program of `appswitch run`, stays direct unless
 
 Containers that would otherwise connect directly get in at ports outside `appswitch.ports` too. The server sees the
 client's engine address, and a proxy that a rule redirects to gets the destination by SO_ORIGINAL_DST.
-
-A program of `appswitch run` can still connect to a container with firewall rules or a NetworkPolicy, if both are on the
-same host. That connection crosses the engine's network, and arrives as that of an outside client.
 """
 
 from __future__ import annotations

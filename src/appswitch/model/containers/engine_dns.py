@@ -3,9 +3,6 @@
 The *engine domains* are the search domains for which the engine's own DNS server answers, such as `svc.cluster.local`.
 All inputs come from the engine's settings (`features/containers/engines/name_sources.py`), so a container cannot change
 them by editing its /etc/hosts or resolv.conf.
-
-Listing a Service does not let the pod connect straight to the address of an endpoint outside AppSwitch, unless a listed
-name has resolved to that address, as a headless Service's name does.
 """
 
 from __future__ import annotations

@@ -1,12 +1,6 @@
 """The tags that record what a container engine knows of a container, and the network isolation that they imply.
 
 Only containers whose names are scoped by project or namespace have them. No label or annotation can set one.
-
-A policy's tests do not look at running containers, so they cannot tell that `db.shop` is a Compose service unless they
-give it the tag `compose.project`.
-
-If a policy's owners give the tag `compose.project=shop` to the hosts `shop-*`, that project's containers do not start
-on any other host.
 """
 
 from __future__ import annotations

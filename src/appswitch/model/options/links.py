@@ -1,7 +1,4 @@
-"""Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program.
-
-An alias takes precedence over a program of the same name.
-"""
+"""Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program."""
 
 from __future__ import annotations
 

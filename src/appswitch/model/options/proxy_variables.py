@@ -1,8 +1,4 @@
-"""Reads the environment variables by which programs find a proxy, such as `https_proxy`.
-
-A program with a proxy loses `http_proxy`, `https_proxy`, `ftp_proxy`, `all_proxy` and `no_proxy`, in both lower and
-upper case, and the proxy variables of particular tools, such as `npm_config_proxy`.
-"""
+"""Reads the environment variables by which programs find a proxy, such as `https_proxy`."""
 
 from __future__ import annotations
 

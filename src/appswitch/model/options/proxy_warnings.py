@@ -1,9 +1,4 @@
-"""Warns wherever a proxy would defeat an allow list: the switch sees only the proxy, and not the sites behind it.
-
-A proxy is recognized from variables such as `https_proxy`, and from the switch's `egress-proxy` setting. `run`, `allow`
-and `policy suggest --allow-list` warn if an allow list or a `--host-port` includes it, and `denials` never advises to
-allow it.
-"""
+"""Warns wherever a proxy would defeat an allow list: the switch sees only the proxy, and not the sites behind it."""
 
 from __future__ import annotations
 

@@ -5,9 +5,6 @@ host that is unknown is never granted anything.
 
 Any address in the range of the names might be that of a future name that matches a pattern such as `db*`. An unused
 `--ip` in that range is therefore refused, unless the user owns all the policy's name patterns.
-
-An entry also covers the URL of a name. Other users can run a program whose name gives that URL, but cannot open a port
-for it. If one is already running, it loses only its URL, and the switch's log says so.
 """
 
 from __future__ import annotations

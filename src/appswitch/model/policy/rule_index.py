@@ -3,8 +3,6 @@
 Each attribute of a connection is encoded as strings, and each condition of a rule as a prefix that one of them must
 have. There is a column for each attribute. A set of rules is an integer with one bit per rule, and the candidates are
 the intersection of the sets that the columns select.
-
-The switch also caches its decisions, so more rules do not slow connections down, but `policy apply` takes longer.
 """
 
 from __future__ import annotations

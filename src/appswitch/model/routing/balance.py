@@ -2,8 +2,6 @@
 
 Instances are first sorted into tiers: stalled ones come last, then those that failed recently, and local ones may come
 first. The service's method (`--balance`) orders each tier. A *turn* is the count of the service's earlier connections.
-
-With the method `hash`, one client may get different instances for TCP and for UDP.
 """
 
 from __future__ import annotations

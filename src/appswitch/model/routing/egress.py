@@ -2,8 +2,6 @@
 
 Real servers have addresses in the range of virtual IPs too, and clouds serve instance roles at link-local addresses.
 Both are closed by default, because traffic for a service that is restarting must not leave by the default route.
-
-Programs without a name get link-local addresses too, but never one that the user has named as an outside address.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 A lasting home (`--home`) keeps its own path, and $HOME names it. What the sandbox shows of the real home stays where it
 is, so nothing is ever mounted inside a folder that the program can rearrange.
-
-A private `~/.profile` restores the user's PATH in login shells.
 """
 
 from __future__ import annotations

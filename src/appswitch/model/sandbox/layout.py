@@ -3,8 +3,6 @@
 All paths are absolute, and have no symbolic link except as their last component. An entry applies to everything below
 it, unless a deeper entry says otherwise. A path that no entry covers does not exist.
 
-If the user has entered the project through a symbolic link, that link exists in the sandbox too.
-
 The limit on the number of paths counts those that `run` adds by itself. A folder counts as one.
 """
 

@@ -8,8 +8,6 @@ left to `model.holds`, because its program has ended. After a restart, the progr
 shutdown ends the programs before the host leaves, so a name is reserved again if its host goes away soon after that.
 
 If a program of another name takes a reserved name's address, the name resolves to 233.252.0.1, which leads nowhere.
-
-Reservations remain if their host was removed automatically, either for its absence or by `trust rotate`.
 """
 
 from __future__ import annotations

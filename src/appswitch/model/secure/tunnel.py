@@ -2,8 +2,6 @@
 
 The tunnel's range is part of the cluster's label (its ID), so it is fixed at creation, and every host learns it from
 the join token. It follows the label's 8 random hex digits, as the hex of a 1 bit and the network's bits.
-
-The tunnel stays up during an upgrade, and `appswitch down` removes it.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decides when `--health-cut` closes the connections of an unhealthy program, and at which of its ports.
 
-The cut comes at the first failed check after that time, and only at ports that have a healthy instance. It repeats
-while the checks fail, also for clients that have chosen this one instance by its address.
+The cut comes at the first failed check after the option's delay, and only at ports that have a healthy instance. It
+repeats while the checks fail, also for clients that have chosen this one instance by its address.
 """
 
 from __future__ import annotations

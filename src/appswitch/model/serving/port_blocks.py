@@ -3,8 +3,6 @@
 A socket that is bound to port 0 is usually a client's, so it has no row that would show its port to others. Instead,
 a program takes its ports from *blocks* that it has published in a record, and avoids the blocks of other programs. Two
 hosts can still take one block at the same moment, as two can take one TCP port. Hosts up to 0.7.0 ignore the records.
-
-Each program takes at least 64 ports of the range, so beyond about 400 such programs of one name, ports may repeat.
 """
 
 from __future__ import annotations

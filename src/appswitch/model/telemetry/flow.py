@@ -1,15 +1,6 @@
 """The flow record, which `appswitch flows` lists: the outcome of one connect() or of one UDP conversation.
 
 An *instance* (`row`) is one listener of a service. A *part* is one entry of an application file, such as `shop/api`.
-
-If a client's switch tries several instances on other hosts before one accepts, each attempt has a flow of its own.
-
-An outside address appears under the name that the client looked up last before it connected. If two sites share an
-address, and the client reuses an answer that it has cached, the flow may show the other site's name.
-
-The order and the age of flows and events stay right even if a host's clock is wrong or jumps.
-
-If a signal interrupts a blocking `connect()` to the outside, the flow says that the connection timed out.
 """
 
 from __future__ import annotations

@@ -5,9 +5,6 @@ so it starts counting anew after a while.
 
 Aliases, names that share an address, and names with a dot that are asked for without `.appswitch` stay in DNS, because
 the file would change their canonical or reverse names.
-
-A reverse lookup of a name in the file also lists the short name `db` as an alias of `db.appswitch`. Node's
-`dns.reverse()` returns only that alias, and Go 1.19 finds no canonical name for a name in the file.
 """
 
 from __future__ import annotations

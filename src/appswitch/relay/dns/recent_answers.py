@@ -3,7 +3,7 @@
 A client that resolves a name for each connection would otherwise wait for its container engine's resolver each time.
 This module does no I/O.
 
-The switch caches a container's DNS answers for up to a second, and drops them when a program under AppSwitch starts,
+It keeps a container's DNS answers for up to a second, and drops them when a program under AppSwitch starts,
 changes or ends. It does not notice changes among containers under runc. If such a container is replaced or gets a
 replica, a name that already resolved can therefore give its old addresses for another second. A name that did not exist
 resolves immediately, because errors are never cached.

@@ -1,8 +1,4 @@
-"""Records what DNS answers reveal: failed lookups, for `appswitch flows`, and the names of outside addresses.
-
-If a container's allow list has a name of `extra_hosts`, `appswitch flows` and `appswitch policy suggest` show
-connections to its address under that name.
-"""
+"""Records what DNS answers reveal: failed lookups, for `appswitch flows`, and the names of outside addresses."""
 
 from __future__ import annotations
 

@@ -3,9 +3,6 @@
 A client can learn of a port before this host does, because the server told it (iperf 3, TFTP, RTSP), and ephemeral UDP
 ports are never in the table. The query goes to the hosts that have programs with the virtual IP (`host_queries.py`).
 For a port that can have no row, it waits longer for a busy host, whose silence would otherwise lose the datagrams.
-
-While the server's host does not respond, datagrams for a port without a row wait for about 5 s. They are then refused,
-as at a closed port (`udp_unanswered`).
 """
 
 from __future__ import annotations

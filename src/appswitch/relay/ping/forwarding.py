@@ -4,8 +4,6 @@ Each program has a socket for each IP version: in its engine's network for a con
 Requests to absent neighbours stay in its send buffer for seconds, so the program gets another one when that is full.
 As in a NAT, a request gets that socket's identifier and its next sequence number, because the identifiers of different
 programs collide. So a program receives only what answers its own requests.
-
-A container's request to the outside, or to a container on the same network, crosses the engine's network.
 """
 
 from __future__ import annotations

@@ -5,9 +5,6 @@ bytes. The answer is a TELL that appends the verdict: DATA, DENIED or `NOT_RUNNI
 for one about a UDP port, and answer NOBODY. That still proves that they are up.
 
 Unlike those of `host_queries.py`, a query is sent only once, and its loss does not mark the host as silent.
-
-On a host with version 0.7.0 or earlier, only programs with a listener reply. A program that such a version has started
-can send pings only after its restart.
 """
 
 from __future__ import annotations

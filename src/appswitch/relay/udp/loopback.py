@@ -6,15 +6,6 @@ program ends, so the others can restart without a gap. A program that has always
 
 A kernel without the necessary parts of nftables gets routing rules instead (`linux.network.rules`). Those cannot carry
 ::1, and also divert what a program sends to its own sockets, which the relay then delivers back.
-
-The programs can notice these differences:
-
-- Two such programs can bind the same UDP port, even one that the kernel chose. To keep replies apart, the server may
-  then see another source port than its client really has. That happens if the server's program has bound the client's
-  port number too, or has exchanged datagrams with that port number on another host.
-- `ECONNREFUSED` for a closed port arrives a moment after `send()` has returned, as it does from a real network.
-
-The MTU of their `lo` is 65575.
 """
 
 from __future__ import annotations

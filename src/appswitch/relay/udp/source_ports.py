@@ -4,7 +4,7 @@ All programs of a name have one address, so their sockets may have equal ports. 
 free, and otherwise gets the one that has been unused longest. The port of an evicted conversation *rests* for a while,
 because the receiver may still reply to it. This module does no I/O.
 
-When the switch reclaims a conversation with a port in `EPHEMERAL_PORTS`, the port rests for 30 seconds. What the server
+When a conversation with a port in `EPHEMERAL_PORTS` is reclaimed, the port rests for 30 seconds. What the server
 sends to it meanwhile is dropped and counted as `udp_late`, and another program that has the same port appears under a
 different one. If all free ports are resting, the one that has rested longest is used early. A restart of the relay ends
 all rests.

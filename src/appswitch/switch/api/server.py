@@ -2,9 +2,6 @@
 
 It serves the whole API on a Unix socket, and only the metrics on an optional TCP port. The supervisor starts it for the
 first client, and it exits when it has been idle for a while.
-
-The switch forks a short-lived process for each answer, and four each second for an open stream, so frequent requests
-and many streams cost processor time.
 """
 
 from __future__ import annotations

@@ -7,9 +7,6 @@ order, so that none is missed.
 
 Connections that are still connecting, half-closed or queued are closed too, and a queued request is discarded. Those of
 a host that is on standby after `down --force` are cut when its next switch adopts the programs.
-
-The programs at the ends of a forbidden connection see a reset, or over a Unix pair an end of file. A host that was away
-cuts its connections when it returns.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """Transfers the text of policy versions between hosts, in pieces, and announces this host's versions.
 
 `cluster/policy_heads.py` describes the records.
-
-`policy apply` does not wait for hosts that were shut down with `down`. A host that cannot save a policy still enforces
-it, and `status` reports the error on all hosts.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 These entries reserve names, addresses and tags for certain users and hosts. A program *claims* those that it uses.
 model/policy/owners.py makes the decisions; this module applies them to `run` and `tag`.
-
-`app` and the container runtime refuse a forbidden claim too. If a change of owners leaves two applications with the
-same name, they do not reach each other, and `status` reports the problem until one of them stops.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Derives a host's membership from the settings of `up` or `join`, and from the membership that it has saved.
-
-`up` fails while the interface in `--node-interface` is missing, as a VPN's can be during boot. The systemd unit retries
-until the interface is there.
-"""
+"""Derives a host's membership from the settings of `up` or `join`, and from the membership that it has saved."""
 
 from __future__ import annotations
 

@@ -4,9 +4,6 @@ The supervisor pings each process that should run, and waits until all have answ
 measured between requests, so an idle switch does not wake up.
 
 A `crashing` problem ends once the process has run for 10 s.
-
-The switch cannot ask a tracer whether it works. `status` therefore reports a tracer that is stopped, dead or out of
-descriptors, but not one that hangs for another reason.
 """
 
 from __future__ import annotations

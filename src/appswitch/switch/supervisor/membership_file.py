@@ -2,14 +2,6 @@
 
 A `Membership` has the cluster's keys (`ring`), the addresses of other members (`seeds`), each key's usage count
 (`wear`), and the options of `appswitch up`, each with its `origin`: a settings file's path, or another source.
-
-A member keeps serving while its disk is not writable, but a command that must write fails and names the disk, even on
-another host. Such a host cannot join, and as an admin it cannot create tokens or admit hosts. `trust rotate` and
-`key use` are refused until every live member can save its state.
-
-A member keeps serving when it cannot write its saved state, even through a crash, an upgrade or a reboot. It still
-applies removals of hosts and new policies, and saves them once it can. `appswitch status` names the disk that is at
-fault.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Stores the Kubernetes ClusterIPs that this host's node agent has reported. They are not sent to other hosts.
-
-`appswitch denials` and `policy suggest --allow-list` show a Service by its name, and not by the address of one of its
-pods, so that the name can be copied into an allow list.
-"""
+"""Stores the Kubernetes ClusterIPs that this host's node agent has reported. They are not sent to other hosts."""
 
 from __future__ import annotations
 

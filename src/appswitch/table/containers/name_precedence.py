@@ -1,8 +1,4 @@
-"""Decides for which names the service table answers a container, although its engine's DNS server may know them.
-
-With `appswitch.wait-for=db`, a container's lookups of `db` lead to the awaited service, even if a network alias or a
-container under runc is also called `db`.
-"""
+"""Decides for which names the service table answers a container, although its engine's DNS server may know them."""
 
 from __future__ import annotations
 

@@ -2,9 +2,6 @@
 
 The sockets are really bound to the virtual IP (`own_addresses`). The record is by port, so it also covers a socket's
 replacement and a listener's connections. It lasts until the program binds that port at its virtual IP or a wildcard.
-
-A program that has bound its own hostname at a TCP port is refused at another node's hostname until that node listens
-there. It then retries, instead of reaching itself and joining itself.
 """
 
 from __future__ import annotations

@@ -5,10 +5,6 @@ descriptor is installed first, and the answer follows with the others (`trap.ans
 call in between, the process has a *stray* descriptor, whose number it does not know. The worker takes the socket back,
 and uses that number for the process's next new descriptor. If the worker dies in between, its successor sends the
 answer.
-
-While the switch guards accept() against signals by using one step, an epoll can briefly report a socket that the
-program has closed right after accepting it, unless the program removed it from the epoll first. The ptrace generator
-does not have this problem.
 """
 
 from __future__ import annotations

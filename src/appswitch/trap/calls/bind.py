@@ -6,9 +6,6 @@ instances of one service. UDP avoids that too (`trap.addresses.udp_ports`).
 Any other port is left to the kernel, unless connections use it (`trap.addresses.bound_ports`)
 or it is exclusive (`trap.addresses.port_claims`). UDP has no listen(), so its bind() creates the service, and is
 reported to the relay, the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
-
-A server can bind its port again immediately after closing it, even without `SO_REUSEADDR`. A client that has bound a
-port keeps it until it closes the socket.
 """
 
 from __future__ import annotations

@@ -1,9 +1,4 @@
-"""Passes a program's TCP connections for DNS to the relay, which answers them as it does queries over UDP.
-
-For a container, a closed port 53 refuses connections, as it would under runc, only at the engine's address of another
-container under AppSwitch. Even there, the connection succeeds if the client has an allow list, or if the switch wrote
-its resolv.conf, as for a labelled container on the default bridge.
-"""
+"""Passes a program's TCP connections for DNS to the relay, which answers them as it does queries over UDP."""
 
 from __future__ import annotations
 

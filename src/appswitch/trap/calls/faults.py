@@ -2,22 +2,7 @@
 
 A connect that hangs or is delayed becomes a `DetachedConnect`, so the program waits as it would for a slow network.
 The connects of a health command are exempt, so that they neither use up a fault nor count as its hits.
-They are exempt from `--cut` too. The switch makes `tcp` and `http:` checks itself.
-
-Faults do apply to the DNS lookups and UDP datagrams of a health command, because the switch cannot tell them from the
-program's own. With the kernel generator, a connection also counts if the command closes it at once, as `nc -z` does.
-The connections that a server makes in order to answer a check, for example to its database, are affected like all its
-others.
-
-An upgrade changes nothing for a waiting connection. After a worker's crash, it waits anew for the oldest matching fault
-that has had a hit, or is reset if its program uses the kernel generator.
-
-If a fault holds back a connection of a container that has firewall rules, and that connection must cross the engine's
-network, it is refused if the switch is upgraded or its worker restarts meanwhile. The rules may match the user who
-connected, whom a new worker does not know.
-
-Under `--hang`, a non-blocking connect() returns at once and stays in progress, so the client's own timeout applies. If
-it has none, the kernel gives up after about two minutes.
+They are exempt from `--cut` too.
 
 Under the kernel generator, connect() succeeds at once despite a fault. A refusal then arrives as a reset, and a hang or
 a delay holds back the first data. A port on which nothing listens is refused as usual.

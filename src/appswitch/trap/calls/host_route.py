@@ -6,9 +6,6 @@ asked each time, so the order follows its connectivity. native/core/calls/pass_t
 
 Only addresses from DNS answers fail. Programs also connect to a fixed address to learn their own, which must work on a
 host that is offline.
-
-If the host has routes for both families, the IPv4 addresses come first, unless the program has an IPv6 address.
-Addresses from /etc/hosts, and all addresses under the kernel generator, are sorted as if the host had a route to each.
 """
 
 from __future__ import annotations

@@ -4,14 +4,6 @@ When a thread applies a ruleset, the worker tries that on a thread of its own, t
 kernel does not tell which processes inherit the rules. So the worker marks the process in RLIMIT_LOCKS, which has no
 other effect, passes through fork() and execve(), and cannot be changed under the filter (`launch/landlock_filter.py`).
 
-A program can notice these differences:
-
-- No program can change `RLIMIT_LOCKS`. `setrlimit()` succeeds without any effect, and a `prlimit()` that also asks for
-  the old value gives `EPERM`.
-- Natively, Landlock's rules apply to one thread. Under AppSwitch, they also apply to the process's other threads, if
-  those have set `no_new_privs`, and to the children that such threads start later. A privileged thread can restrict
-  itself without setting that flag, and its rules then apply to all threads of the process.
-
 A worker remembers only the program's last 256 rules, and forgets them when it restarts. The port of a forgotten rule is
 denied, although the program's ruleset allows it. A program can have 64 different sets of allowed ports. A process that
 restricts itself to yet another set cannot bind any port, nor connect with TCP.

@@ -3,9 +3,6 @@
 The kernel then provides readiness, the backlog, refusal after close and wake-ups, and no outsider can wake the program.
 The worker keeps the original (*native*) socket listening, so that the port stays taken in the program's namespace. The
 listener's row is in the service table before listen() returns, so any later connect() finds it.
-
-When a client connects to the program's Unix socket, `SO_PEERCRED` reports the process ID of one of the switch's
-workers.
 """
 
 from __future__ import annotations

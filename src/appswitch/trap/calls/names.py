@@ -2,11 +2,6 @@
 
 A record can be lost, for example if a worker died while the disk was full. The kernel would then report the peer as
 127.0.0.1 or as a Unix socket, and servers trust both. So such a connection reports no peer.
-
-A server in another program sees a client's virtual IP, even if the client has bound its socket to loopback.
-
-`getsockname()` and `getpeername()` wait for the switch, which can widen a program's own races. For example, Varnish may
-not retry a request on a pooled connection that its backend has just closed without notice.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """The default *generator* (source of trapped calls): seccomp user notification.
 
 native/core/seccomp/notify.c is its C version.
-
-Unless calls are restarted, the switch may still write to a call's output buffer after the call has failed with EINTR.
 """
 
 from __future__ import annotations

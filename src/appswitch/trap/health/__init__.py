@@ -2,7 +2,4 @@
 
 Start reading at `monitor`, which schedules the active checks of `--health`, and applies drains. `probes` performs the
 checks. `queues` passively detects listeners that have stopped accepting.
-
-The instances of a drained service can still reach each other, and UDP conversations that have already begun stay with
-their instance.
 """

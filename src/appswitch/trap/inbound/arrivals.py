@@ -9,8 +9,7 @@ While the listener's queue is full (`full_listeners`), the real port ignores new
 progress. While a connection waits for space there, the port does not accept either. Those that it has already completed
 then wait in the kernel, and their headers are verified and judged by the policy when their turn comes.
 
-A connection's header must arrive within 10 seconds, or 130 if its address has sent a valid one before. Only a limited
-number of connections may wait for theirs.
+A connection's header must arrive within 10 seconds, or 130 if its address has sent a valid one before.
 
 At most `MAX_HEADERLESS` connections wait for their header at a listener. Those from hosts that have already sent a
 valid header may number `MAX_LATE_HEADERS` in a worker, or a quarter of its limit of open files. At either limit, the

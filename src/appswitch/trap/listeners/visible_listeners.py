@@ -7,11 +7,8 @@ cannot close that copy. It shuts the socket down with the listener, and lets the
 A forked child keeps the copy, and exec closes it. The process's next listener takes the number of a closed one's copy,
 so copies do not pile up. Beyond 32 open listeners, the tools cannot name the process of a further one.
 
-The tools show the listener's backlog as 1, and its first descriptor as a Unix socket. Five of psutil's own 17 tests of
-connections notice that, or use a port that the kernel chose, and fail. Such a port gets no copy, because test suites
-would report it as a leak. Nor does a process with fewer than 512 free descriptor numbers below the copies' range.
-
-In a program of root, the tools also name a worker if the kernel is older than 6.7 or lacks Landlock.
+A port that the kernel chose gets no copy, because test suites would report it as a leak. Nor does a process with fewer
+than 512 free descriptor numbers below the copies' range.
 """
 
 from __future__ import annotations

@@ -1,11 +1,6 @@
 """Saves a worker's state when it exits, and restores each program's state in the worker that replaces it.
 
 A *placeholder* is a socket that stays in SYN_SENT while the worker connects another.
-
-If the disk of the run directory is full, listen() may give ENOBUFS. If a worker dies meanwhile, getpeername() may
-afterwards fail, or give a host's real address.
-
-Stopping or tracing a worker can have the same effects on its calls as killing it (docs/reference/switch.md).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@ in `blocking_calls`.
 
 A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`, `debuggers`) serves `--restart-calls` under the
 other generators. `examinations` chooses its processes, with `handler_probes` and `interrupts`. It shares `stops` and
-`restarts`, and so the effects of ignored signals below.
+`restarts`, and so the effects of ignored signals.
 
 Only the supervisor starts a tracer, because a tracer tells a worker which thread's memory to write. It attaches with
 the rights of the program's user, so the kernel refuses any other user's process. It outlives upgrades. If it is slow
@@ -17,19 +17,7 @@ Before the start, `run` tests which calls an outer seccomp listener takes. For t
 outranks a listener and which the tracer intercepts. A signal interrupts a trapped call only if that is a blocking
 connect() or accept() that has begun to wait. For other calls it waits for the answer, or for a second at most.
 
-Beyond what docs/reference/generators.md lists, a traced program can notice these:
-
-- Each ignored signal restarts the timeouts of io_pgetevents() and of terminals. In a burst of them, one thread can take
-  the signal that has woken another, whose call then ends as after a handler.
-- An ignored signal can shorten io_getevents(), a long read of random bytes, and a read that waits for SO_RCVLOWAT, or
-  for MSG_WAITALL with MSG_PEEK or ancillary data.
-- /proc shows a thread in a trapped call as waiting in ppoll(), and a stopped process in the state `t`.
-- Its pidfd becomes readable a moment before waitpid() reports its end.
-- A call that an outer listener takes unblocks SIGSYS, and resets its handler if it was blocked or ignored.
-- An ignored signal can make sendmmsg(), recvmmsg(), splice() and similar calls transfer less than they were asked to.
-- clone3() fails with ENOSYS, so C libraries use clone() instead.
-- An ignored signal, such as SIGCHLD, restarts the timeout of a call such as epoll_wait() once, so the call can take
-  twice as long. A signal tracer ends the epoll_wait() of a process that has a handler with EINTR instead.
+docs/reference/rare-differences.md lists what a traced program can notice.
 """
 
 #: A tracer's command line is this name, and the pid of its program's first process.

@@ -14,11 +14,6 @@ Besides proxies, egress gateways, full accept queues and hidden failovers, two c
 not in the table yet, if other hosts have the destination's name (`calls.unknown_port`). The other is a header that
 cannot travel in the SYN: bit 0 of the host's `net.ipv4.tcp_fastopen` is off, the header is too long, or the network has
 dropped such packets in the last 10 minutes.
-
-After a failure, a read or a write gives ECONNRESET instead of the true error.
-
-The data is copied as well if another thread is already waiting to read. The counter `spliced` counts all such
-connections.
 """
 
 from __future__ import annotations

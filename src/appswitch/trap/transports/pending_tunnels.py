@@ -2,8 +2,6 @@
 
 Node.js gives each address of a name 250 ms, then closes its socket and tries the next. All lead to the same CONNECT.
 A connect to an address that has had the tunnel before is a retry, and gets a new one, because the old may be stuck.
-
-A tunnel is passed on only within one second. `appswitch flows` lists each attempt that the program gave up as failed.
 """
 
 from __future__ import annotations

@@ -2,9 +2,6 @@
 
 The two paths need sockets of different network namespaces, so the connect runs in the background. Once the direct path
 has worked, connects to that destination take the usual, faster way for a while. A `Choice` is one thing to try.
-
-On the pod network, a connection reaches only the ports that the server's `appswitch.ports` leaves open, which by
-default is every port unless the pod has a `group` tag. The direct path is tried again every 30 seconds.
 """
 
 from __future__ import annotations

@@ -8,12 +8,6 @@ this file.
 
 Few non-blocking clients tolerate seeing the first instance's error. All others hold a placeholder until an instance has
 answered (`inspection.failover_clients`).
-
-A program can notice these differences from a native connection:
-
-- The listener's TCP options apply from `accept()` on, and not during the handshake.
-- The client's socket cannot be bound again.
-- `TCP_INFO` may show one retransmission.
 """
 
 from __future__ import annotations

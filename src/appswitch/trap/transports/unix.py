@@ -2,41 +2,7 @@
 
 This is the paper's transport. It is faster than TCP for small messages, but programs can tell the two apart.
 
-docs/reference/differences.md has the differences from TCP that programs meet. These are the rarer ones, with TCP's
-behaviour in brackets:
-
-- With SO_LINGER {1, 0}, poll reports POLLIN|POLLPRI until the next read [no event]. close() is clean [a reset] after a
-  read past the data that was there, with SO_OOBINLINE, or after the peer's shutdown(SHUT_WR).
-- A reset after the peer's FIN gives ECONNRESET [only EOF]. One that ends a recv() with MSG_WAITALL leaves no POLLERR.
-- After a reset, or after both sides have ended, getpeername() and shutdown() succeed [ENOTCONN], and bind() fails
-  [succeeds]. After a reset, setting IPV6_V6ONLY gives EINVAL [0].
-- After connect(AF_UNSPEC), the second read gives EOF [ENOTCONN], and an accepted socket's non-blocking connect() to a
-  closed port fails at once [EINPROGRESS]. The peer's reset waits until other processes have closed the socket too. It
-  gets a clean end if a blocked thread cannot be interrupted.
-- With a connect() in progress, another one gives 0 after shutdown() [EISCONN] and after a reset [ECONNABORTED].
-- A shutdown() that failed before the connection has no effect [it applies to the next one].
-- A send after the peer's shutdown(SHUT_RD) gives EPIPE [succeeds].
-- If the listener closes while connect() waits for its queue, the error is ECONNRESET [ECONNREFUSED].
-- With EPOLLET, EPOLLOUT fires again after the peer has read or accepted, and EPOLLIN after its shutdown(SHUT_RD).
-  Setting SO_SNDBUF frees no space, and so does not make EPOLLOUT fire again [it does].
-- Two writes may be read together or apart at other times than with TCP. MSG_OOB makes the socket readable. MSG_TRUNC
-  copies [drops], and MSG_ERRQUEUE blocks. SCM_RIGHTS gives EPERM, and works before Linux 6.16 [is ignored].
-- An epoll registration is lost if the process passed the epoll on and closed it before its first connect().
-
-A listener is a Unix socket under every transport. recv() and send() on it give EINVAL and ENOTCONN [ENOTCONN and
-EPIPE]. Once it has stopped, FIONREAD gives EINVAL [0], and shutdown() succeeds [ENOTCONN]. If it is then bound or
-connected, other processes keep the stopped listener. If a parent binds and its child listens, the parent's poll sees
-arrivals 50 ms late until its first accept() or listen(). After a refused connect() or connect(AF_UNSPEC), getsockname()
-may give another address or port than natively.
-
-Some socket options and calls differ on a Unix pair as well:
-
-- TCP_INFO reports only the states ESTABLISHED and CLOSE_WAIT.
-- TCP_ULP fails with ENOENT, so a program that tries kernel TLS falls back to its own.
-- TCP_REPAIR, TCP_MD5SIG, TCP_AO_… and TCP_INQ fail. So do IP_PKTINFO, IP_RECVERR and their IPv6 forms.
-- SO_MARK, SO_BUSY_POLL and SO_PREFER_BUSY_POLL are lost if the program sets them before connect().
-- After connect(AF_UNSPEC), a peer that has already shut down its sending side reads a clean end [a reset].
-- SIOCOUTQ counts buffers [bytes].
+docs/reference/differences.md has the common differences from TCP, and rare-differences.md beside it has the others.
 
 Even with `--transport unix`, a connection is TCP if the client's socket cannot be replaced by a Unix socket:
 

@@ -38,7 +38,7 @@ SIZE_ONLY = {
     IPPROTO_IPV6: {17, 18, 24, 26, 61},  # MULTICAST_IF, MULTICAST_HOPS, MTU, V6ONLY, PATHMTU
 }
 #: Left out when setting. They stop a connection (TCP_REPAIR), make it another protocol's or need more than a value
-#: (TCP_ULP, TCP_MD5SIG, TCP_INQ, TCP_AO …): what they answer here is told in trap/transports/unix.py.
+#: (TCP_ULP, TCP_MD5SIG, TCP_INQ, TCP_AO …): what they answer here is in differential/known.toml.
 #: SO_DETACH_FILTER and SO_ATTACH_…: addresses of programs.
 NOT_SET = {
     SOL_SOCKET: {13, 18, 25, 26, 27, 44, 50, 51, 52, 80},
@@ -49,7 +49,7 @@ NOT_SET = {
 NOT_ASKED = {
     SOL_SOCKET: {26, 28, 51, 52},
     IPPROTO_TCP: {19, 20, 21, 22, 29, 35, 38, 39, 40, 41, 42, 43},
-    IPPROTO_IP: {8, 11, 41},  # PKTINFO, RECVERR (trap/transports/unix.py), MSFILTER
+    IPPROTO_IP: {8, 11, 41},  # PKTINFO, RECVERR (differential/known.toml), MSFILTER
     IPPROTO_IPV6: {25, 32, 48, 49},  # RECVERR, FLOWLABEL_MGR, MSFILTER, RECVPKTINFO
 }
 _ADDRESS = {AF_INET: (HOST, 0), AF_INET6: ("::1", 0)}

@@ -2,11 +2,6 @@
 
 They read none of the application's files, so `restart` and `up` apply no edit of those. `up` is a restart of the
 instances that are down, so it needs no further right and no new runner.
-
-`app attach` is refused inside, because a debugger can run any code with its part's identity and allow list. The user
-can attach to a confined copy from outside.
-
-`restart` runs the parts with the commands and variables that the last `up` or `restart` from outside has read.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """Stops an unreachable switch, such as one from before a logout, if it keeps an application from starting.
 
 Otherwise it is left alone, because it still serves its programs.
-
-A logout can remove the directory with a switch's sockets, and `appswitch doctor` reports such a switch. If it holds a
-port that a copy needs, `app up` stops it, and restarts its other copies under the new switch. The output names any
-copies that the user must bring up.
 """
 
 from __future__ import annotations

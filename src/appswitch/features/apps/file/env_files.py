@@ -1,7 +1,4 @@
-"""Reads an application's env files, and warns if their values hide those that its programs would read themselves.
-
-In a new worktree, `up` warns if the env file is missing.
-"""
+"""Reads an application's env files, and warns if their values hide those that its programs would read themselves."""
 
 from __future__ import annotations
 

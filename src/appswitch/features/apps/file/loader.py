@@ -1,6 +1,6 @@
 """Finds an application's file and its default name, and reads it with its .env and its includes for the planner.
 
-Applications can be included to a depth of 16. A part can have 32 env files, each with up to 200 malformed lines.
+It follows includes to a depth of `MAX_DEPTH`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,5 @@
 """Parses a Procfile, with the conventions of foreman and Heroku. This module does no I/O.
 
-Databases and message brokers start before the process `release`. `release` waits until they listen or stop using the
-processor, for at most 15 s. If a database exits with an error, perhaps because `release` has yet to create its files,
-`release` runs anyway, and the database is started again afterwards.
-
 Databases and message brokers, which start before `release`, are recognised by the name of the process or of its
 program, such as `db` or `redis-server`.
 """

@@ -1,13 +1,6 @@
 """Recognizes release folders behind a link named `current`, such as /srv/shop/current -> releases/42.
 
 A path through that link identifies an application across its releases. All other links are resolved.
-
-A copy that was started under a release's real path, as by 0.5.0, is found through the link too, and its first deploy
-stops all its parts on that host. If a copy runs in a sandbox whose settings are not known for the link, as after a
-start by 0.5.0 or through a link with another name, `app up` needs either `--sandbox` or `--no-sandbox`.
-
-A change of the link is also seen from a shell that entered `current` before it. Without a `name`, the application is
-named after the folder that has the link.
 """
 
 from __future__ import annotations

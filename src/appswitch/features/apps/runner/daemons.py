@@ -1,9 +1,4 @@
-"""Finds the processes that a part leaves behind when its command ends, as `redis-server --daemonize yes` does.
-
-If those were listening on a port, the part counts as failed, unless it is a `once` step.
-
-If the command exits with 0, those processes are stopped after a second, and the log and `app ps` name them.
-"""
+"""Finds the processes that a part leaves behind when its command ends, as `redis-server --daemonize yes` does."""
 
 from __future__ import annotations
 

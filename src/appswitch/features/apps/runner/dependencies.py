@@ -1,7 +1,4 @@
-"""Decides when a part of an application may start, given the states of the parts that it needs.
-
-If a part has waited five minutes for one that it needs, `up -d` exits with an error, but the part keeps waiting.
-"""
+"""Decides when a part of an application may start, given the states of the parts that it needs."""
 
 from __future__ import annotations
 

@@ -6,9 +6,6 @@ deploy belongs to the runner, so it continues if its command is killed.
 
 Without a health check, a deploy only checks that the first new instance stays up for 2 s. If the file names no port
 either, a new instance must listen on as many ports as the others, or after 15 s on at least one.
-
-After a halt, an outdated instance that crashes and has a `restart` key returns with its old command and variables, and
-waits for no step. While the switch is down, a deploy pauses.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Decides what the exit of a part means, and when the part restarts.
-
-The runner never starts a switch. If a part with a `restart` key exits after `appswitch down --force`, it stays down
-until `appswitch up`.
-"""
+"""Decides what the exit of a part means, and when the part restarts."""
 
 from __future__ import annotations
 

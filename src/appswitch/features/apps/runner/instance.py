@@ -1,7 +1,4 @@
-"""One instance of an application's part (an entry of app.toml) in the runner: its state, and its current process.
-
-A part's `TERM` defaults to `xterm`.
-"""
+"""One instance of an application's part (an entry of app.toml) in the runner: its state, and its current process."""
 
 from __future__ import annotations
 

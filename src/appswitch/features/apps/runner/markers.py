@@ -1,8 +1,6 @@
 """Runs *markers*: idle programs that only hold a name, to tell other hosts that a part without a listener is ready.
 
 A *part* is one entry of app.toml. `copy_digest` identifies the running application.
-
-`appswitch ps` lists markers, with names such as `migrate.ready.shop`.
 """
 
 from __future__ import annotations

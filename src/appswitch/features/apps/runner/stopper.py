@@ -1,10 +1,6 @@
 """Stops the parts of an application (the entries of app.toml) in order: each stops after those that depend on it.
 
 An instance is drained before it gets its signal, if others of its part remain on any host.
-
-`app down --timeout` also shortens a drain, and a stop that is under way, but only of the parts that the command names.
-A new `stop-timeout` applies to the running instances from the next `app up` or `app restart`. The drain applies to
-restarts, to `app down`, to a lower `instances`, and to a part that was removed from the file.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """Decides which process gets a line that is typed into `appswitch app up` or `attach`. This module does no I/O.
 
 Each process has a pipe of its own. With a shared one, watchers such as esbuild would take a debugger's commands.
-
-A part's standard input is a pipe that stays open, so a script can pipe its input in, as with
-`echo continue | appswitch app attach`. A `once` step has no input.
 """
 
 from __future__ import annotations

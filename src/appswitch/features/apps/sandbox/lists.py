@@ -1,10 +1,4 @@
-"""Changes the allow lists in the plan of a copy that runs in a sandbox. This module does no I/O.
-
-To let a copy reach another application, the user puts that application's name into `--egress-allow`.
-
-`appswitch allow` changes the lists of the running parts and commands, and the change survives an `app restart` from
-inside the sandbox. Programs that are started from outside get the remembered list again.
-"""
+"""Changes the allow lists in the plan of a copy that runs in a sandbox. This module does no I/O."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""The sandbox of an application's folder, and how `appswitch run` starts a program in it. This module does no I/O.
-
-A confined folder has its own host ports, and does not get those that the repository's other worktrees remember.
-"""
+"""The sandbox of an application's folder, and how `appswitch run` starts a program in it. This module does no I/O."""
 
 from __future__ import annotations
 

@@ -3,11 +3,6 @@
 It belongs to the folder, because a confined program can change the file's name and the copy's. It is stored twice:
 under the folder's path, for a folder that is made again there, and under its identity, which follows a move. If the
 folder was reached through a link, it is stored under that path too, so that changing the link does not end it.
-
-The confinement holds after `app down`, for another application file in that folder, and for a copy that is started
-there with `--as`.
-
-Access to a parent folder, as by `--write ..`, ends if the folder was moved out of that parent.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 A *copy* is one running application. It lives for as long as one of its programs or its *runner* does, which is the
 process that starts and restarts them. The state is in the service table, where workers read it and the next supervisor
 finds it.
-
-The focus thus stays through a crash or an upgrade of the switch, but `appswitch down` forgets it.
 """
 
 from __future__ import annotations

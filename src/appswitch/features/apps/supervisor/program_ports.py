@@ -2,10 +2,6 @@
 
 These are the same sockets as the forwarded ports of the focus (`focus_ports.py`), so they survive restarts and upgrades
 with their programs. The service table tells the workers which program each user reaches at a port.
-
-If the program lets the kernel choose a port, it gets one that is also free on the machine. `appswitch services` and
-`appswitch inspect` show forwarded ports in the column PUBLISHED. After `appswitch down --force`, they are closed until
-the next `appswitch up`.
 """
 
 from __future__ import annotations

@@ -17,9 +17,6 @@ A silent client may wait for its server's greeting, or be a browser's spare conn
 the focused server first gets a *stand-in* connection, which the client is spliced to if the server speaks.
 
 The program sees a loopback client of its listener's family.
-
-The greeting of a server that speaks first, as MySQL does, arrives 0.1 s late, and the server can see an additional
-connection that closes unused.
 """
 
 from __future__ import annotations

@@ -7,20 +7,6 @@ the worker has no further part in the connection. Anything but a URL goes to the
 A silent client may wait for a greeting, or be a browser's spare connection that will name a URL later. So its own
 server first gets a *stand-in* connection, as in `localhost_routing.py`. If that server speaks, the two are spliced, and
 further connects to its listener are no longer held.
-
-Reading the `Host` has these side effects on a program's connections to plain `localhost`, at a port that another
-program has opened:
-
-- Connecting takes a little longer, and the server gets the connection only when the client's first bytes arrive. A
-  client that stays silent can cause a second connection to the server, which closes unused.
-- A server there that speaks first, as MySQL does, greets its first client 0.1 s late.
-- If a client pauses, and then speaks a protocol other than HTTP, the switch also copies the data of that connection.
-- If nothing listens at the program's own localhost, a connection is normally refused, as usual. But the switch must
-  accept the connection if it may be meant for a URL, and resets it if it turns out to be for plain `localhost`. This
-  affects a program that has looked up such a URL's name, has the URL in its command line, or resolves `.localhost`
-  names by itself, as curl and browsers do.
-
-If the program's own server at such a port speaks first, it also gets the connections that are meant for a URL.
 """
 
 from __future__ import annotations

@@ -4,9 +4,6 @@ That can be so only at a *shared* port: one that is opened for another name, or 
 If the program's own localhost serves that port, every connect is read, so that it never answers in a URL's place.
 Otherwise a connect to plain `localhost` must still be refused, because clients wait for their server in that way. It is
 then accepted only if its caller has looked up such a URL, has one in its command line, or resolves URLs by itself.
-
-A program whose own `localhost` leads to a server on another host at that port can use only a URL that is in its command
-line.
 """
 
 from __future__ import annotations

@@ -1,10 +1,6 @@
 """Determines which network of its engine (Docker, Podman) each address of a container is on. An unknown one is "".
 
 An `Attachment` is one such address with the properties of its network. The network's name becomes a tag for policy.
-
-AppSwitch recognizes a network only once a container under AppSwitch has started on it. Until then, the connections of
-containers that `docker network connect` adds to it are not direct, and cross the engine's network. If those containers
-have allow lists, they also need entries for each other's names.
 """
 
 from __future__ import annotations

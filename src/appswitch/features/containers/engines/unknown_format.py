@@ -3,8 +3,6 @@
 The readers in this package treat an absent optional field as "none", so a renamed one would silently change a
 container's network or identity. They therefore require the fields that the engine always writes. What they conclude
 about networks is also compared with the container's addresses when it starts (`networks.describe`).
-
-Containers that are already running are not affected.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Finds the user of a container who has sent a datagram, so that the relay can send it on as that user.
 
 Firewall rules that match by owner (`-m owner`, `meta skuid`) check the credentials with which a socket was created.
-
-Whichever process sends a DNS query, the rules see the highest user ID among the container's processes.
 """
 
 from __future__ import annotations

@@ -3,8 +3,6 @@
 They pass the same policy as datagrams to its virtual IP. Between containers on one network of this host they go from
 device to device; all others cross the engine's network. An engine namespace is the engine's namespace for a container
 or pod.
-
-A datagram that exceeds the MTU of the engine's network is fragmented, as under runc.
 """
 
 from __future__ import annotations

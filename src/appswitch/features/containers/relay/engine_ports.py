@@ -2,14 +2,6 @@
 
 The program runs in a namespace of its own, so the relay binds the same ports in the engine's namespace (the engine
 namespace), and forwards between the two. A hop is a conntrack entry for one direction, keyed by addresses and ports.
-
-This has some limits:
-
-- The relay binds a limited number of ports. Further ports receive nothing from the engine's network.
-- The relay accepts no datagrams from source port 53, because the container's reply would count as a DNS query.
-- If the kernel chose a socket's port, a client on the engine's network can send to that port only after the container
-  has sent something to that client. Opening all such ports in advance would slow down every client socket.
-- IPv6 datagrams to link-local addresses do not leave the container.
 """
 
 from __future__ import annotations

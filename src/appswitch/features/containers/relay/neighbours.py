@@ -2,8 +2,6 @@
 
 The engine is Docker or Podman. An engine namespace is the network namespace that it made for a container, and an
 attachment is that container's address on one network.
-
-A container can itself be a DNS server for others. A client that the policy denies gets the answer REFUSED.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""Builds a container's /etc/hosts and /etc/resolv.conf from those that its engine (Docker, Podman) has written.
-
-In a labelled container on the default bridge, `hostname -i` and the aliases of Docker's `--link` give virtual IPs.
-"""
+"""Builds a container's /etc/hosts and /etc/resolv.conf from those that its engine (Docker, Podman) has written."""
 
 from __future__ import annotations
 

@@ -2,8 +2,6 @@
 
 That helper is the container's first program. On our request it enters a network namespace and installs the seccomp
 filter. When the switch has registered the container, it executes the real program.
-
-The helper opens none of the image's files, and ignores the image's `LD_` variables.
 """
 
 from __future__ import annotations

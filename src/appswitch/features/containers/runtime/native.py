@@ -7,9 +7,6 @@ Only the container's own labels count, and not those of a container whose networ
 A container that inherits an allow list from the container whose network it joins never runs natively. It runs under
 AppSwitch, or is refused if it has `CAP_NET_ADMIN` or `--privileged`, with which it could get around the list.
 
-If a native container and a container under AppSwitch are in the same pod, they reach each other at localhost only by
-TCP.
-
 With flat names, only a container on the host's network runs natively.
 """
 

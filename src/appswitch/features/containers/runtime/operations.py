@@ -8,14 +8,6 @@ The *engine* is Docker, Podman or the like, and an *engine namespace* the networ
 is runc.c, which the engine calls in place of runc. `init` is our helper that runs first in the container. A *native*
 container runs under runc without AppSwitch. A *plain* one has no appswitch.* label. With `engine_first`, it uses the
 engine's DNS and sees the engine's address as its own.
-
-A plain container is drained only if its clients can find it through AppSwitch alone, as with `--network none` or with
-flat names.
-
-While a labelled pod drains, it gets no new clients at its virtual IP, but still accepts them at its pod IP. Kubernetes
-itself stops those clients, by removing the pod from its Services.
-
-An unlabelled container is drained before its stop signal only with `--network none` or flat names.
 """
 
 from __future__ import annotations

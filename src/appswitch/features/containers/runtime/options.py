@@ -1,12 +1,6 @@
 """Derives a container's name, tags and options from its appswitch.* labels and annotations. This module does no I/O.
 
 Only the user who runs the container may set them. Values that come from the image are refused.
-
-A container with `--network none` has no address on an engine's network, so the switch itself publishes the TCP ports of
-Docker's `-p` for it.
-
-`appswitch.wait-for=db` waits for the container's own Compose service `db`, or for a program of that name under
-AppSwitch.
 """
 
 from __future__ import annotations

@@ -5,12 +5,6 @@ Their programs run in a second namespace, which they share too if they have the 
 them has sent a datagram.
 
 After a debug container with CAP_NET_ADMIN has left and set no rules, a restarted container joins its siblings again.
-
-Under flat names, each of a pod's containers has its own name. They still share their localhost, but each connects and
-is reached under its own settings.
-
-A container stays under Landlock, although the switch has the cgroup hook, if it is labelled and has `--pid host`, or if
-it has an allow list and is in another container's PID namespace.
 """
 
 from __future__ import annotations

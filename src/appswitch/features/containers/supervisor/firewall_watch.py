@@ -4,12 +4,6 @@ An *engine namespace* is the namespace that an engine made for a container or po
 namespace is identified by its cookie, and reached through a socket in it.
 
 Rules of nftables and iptables-nft are noticed immediately, and those of iptables-legacy within half a second.
-
-If a container already uses the engine's network for another reason, a new route or qdisc resets nothing. Its first
-firewall rule still resets the direct connections that remain, such as those with programs of `appswitch run`.
-
-Otherwise the first rule, route or qdisc resets all direct connections, even those that it would not affect. Connections
-within the container, to the outside and from outside clients stay open.
 """
 
 from __future__ import annotations

@@ -3,9 +3,6 @@
 `nsenter -t PID -n` enters the program's namespace, but its TCP runs in the one that the engine made. When the device
 is set up again, both sides get back the routes and addresses that the switch and the engine had given them. Each
 namespace is identified by its cookie, and reached through a socket in it.
-
-All UDP datagrams of a container leave through its first interface. While that is kept down from inside, the container
-has no UDP and no DNS on its other networks either.
 """
 
 from __future__ import annotations

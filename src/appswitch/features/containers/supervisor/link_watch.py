@@ -2,11 +2,6 @@
 
 An engine namespace is the one that an engine made for a container or pod. Its device is usually one end of a veth pair,
 whose other end is a port of a bridge in the host's namespace, which is the switch's.
-
-A container whose bridge port is isolated, as by `bridge link set dev VETH isolated on`, uses the engine's network.
-
-Removing a container's address, as with `nsenter -t PID -n ip addr flush eth0`, does not cut the container off. Its TCP
-connections use the engine's real interface, which keeps the address.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """Saves the names of this host's local services (`table/containers/local_services.py`), so that they survive a reboot.
 
 The runtime reports a project's services whenever one of its containers starts, and `container forget` removes one.
-
-A service's record is also removed when its containers are created again with a label, and started.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 Their real sockets are Unix sockets, or belong to other network namespaces. So a process keeps a *mirror* of each in the
 container's namespace: a TCP socket in repair mode, which is established without a packet and carries no data.
-
-The switch examines only the container's first 1,024 sockets, and no tool shows which process has a connection.
 """
 
 from __future__ import annotations

@@ -1,11 +1,4 @@
-"""Finds the git hooks that would behave differently in a sandbox, where git itself would exit with 0.
-
-`run` warns of hooks that the sandbox cannot see. For a confined application, `app up` prints these warnings once. Its
-parts and `app run` do not repeat them.
-
-Global hooks and those of pre-commit run too, if they are visible. A hook or its interpreter may lie outside the
-sandbox, such as in the main checkout or among the user's dotfiles. Git itself skips a missing hook without a message.
-"""
+"""Finds the git hooks that would behave differently in a sandbox, where git itself would exit with 0."""
 
 from __future__ import annotations
 

@@ -3,9 +3,6 @@
 An earlier program has chosen all that is in the folder. So it is prepared only inside the sandbox's root, and even
 there no link in it is followed.
 
-`.appswitch-links` lists the links that were made in the home. The user's installations stay read-only, including
-`~/.local/lib` and uv's Python versions.
-
 `run` refuses a home inside the project, one that contains the project or the real home, and one that overlaps the
 profiles or the switch's state.
 

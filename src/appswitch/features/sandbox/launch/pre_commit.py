@@ -2,8 +2,6 @@
 
 The user's cache also has the unstaged changes of every project, as `patch*` files, and the hooks of other projects,
 whose URLs may contain tokens. Its database says which folder belongs to which URL.
-
-Sharing installed hooks needs SQLite 3.36 in AppSwitch's Python.
 """
 
 from __future__ import annotations

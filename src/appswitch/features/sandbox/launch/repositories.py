@@ -2,15 +2,6 @@
 
 See gitrepository-layout(5). A program may have written the `.git` of a writable folder, so a repository elsewhere is
 added only if that repository itself names the folder as its worktree.
-
-A clone of `git clone --shared` or `--reference` needs `--read` for the original's `.git/objects`. It suits only a short
-task, because it can break when `git gc` removes objects from the original.
-
-In a linked worktree or a submodule, the main checkout appears as a read-only folder that holds `.git`, but none of the
-checkout's files.
-
-`run` warns that the program can destroy the history that all worktrees share, unless the user has named the repository,
-as in `--write ../shop/.git`. The guards stay in place either way.
 """
 
 from __future__ import annotations

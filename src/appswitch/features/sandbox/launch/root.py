@@ -2,9 +2,6 @@
 
 The mounts belong to the program's user namespace, in which it has no capability after execve(2). In a nested user
 namespace the kernel locks them, so the program can neither unmount one nor make it writable.
-
-A file cannot be renamed or hard-linked from one added folder into another. Programs such as `mv` notice this, and copy
-the file instead.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Deals with the folders around a project. In a sandbox they only hold mounts, so what is written there is lost.
-
-Under a profile, these folders and the real home folder are read-only, so a write there fails instead of being
-discarded. `/tmp` itself stays writable, and so does a temporary home.
-"""
+"""Deals with the folders around a project. In a sandbox they only hold mounts, so what is written there is lost."""
 
 from __future__ import annotations
 

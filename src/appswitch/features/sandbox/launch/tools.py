@@ -3,34 +3,7 @@
 This module finds the programs, and the files that tools keep in fixed places. `installations` adds what lies beside a
 folder of programs.
 
-These installations need more than their programs. All but Playwright and pre-commit are found through PATH.
-
-- For conda, a sandbox gets certificates, compilers, `opt`, and the records of packages. It does not get other
-  environments, `.condarc`, the package cache, stored variables and activation scripts.
-- For Homebrew, a sandbox gets `Cellar`, `Caskroom`, `opt` and certificates. It does not get `var`, taps, and most of
-  `etc`.
-- For pnpm, a sandbox gets global packages and their dependencies. It does not get the rest of the store.
-- For Volta, a sandbox gets its tools and default versions. It does not get `hooks.json` and logs.
-- For SDKMAN and Maven, a sandbox gets the libraries of the versions on `PATH`. It does not get Maven's `settings.xml`
-  and Gradle's `init.d`.
-- For Ruby gems, also in `$GEM_HOME` and `$GEM_PATH`, a sandbox gets gems, specifications and extensions. It does not
-  get `credentials`, and Bundler's git checkouts.
-- For pyenv, rbenv, asdf and mise, a sandbox gets all installed versions. It does not get a version's `etc/npmrc`,
-  `etc/gemrc`, `pip.conf` and `.condarc`.
-- For Cursor's agent, a sandbox gets the folder of its version. It does not get its settings and login.
-- For Playwright, a sandbox gets installed browsers. It does not get browser profiles.
-- For pre-commit, if it has installed a git hook, a sandbox gets a private cache, with the hooks that the project's
-  configuration names. It does not get other projects' hooks and unstaged changes.
-
-Every sandbox gets the following:
-
-- The folders on `PATH`, and the `lib`, `lib64`, `libexec`, `include` and `share` folders beside each `bin`.
-- The command, and the programs to which links on `PATH` lead. The folder around such a program is added only if it has
-  the layout of an installation.
-- rustup's toolchains, uv's Python versions, and the whole folder of Go or a JDK.
-- The terminal's description, from `~/.terminfo`, `$TERMINFO` or `$TERMINFO_DIRS`.
-
-Homebrew, Volta, SDKMAN and Cursor's agent were tested only with imitations of their folders.
+docs/reference/sandbox-tools.md lists what a sandbox gets of each tool.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Lists the files that a sandbox has written to its private folders, and that the user may miss.
-
-The folders between the home folder and a visible path, such as `~/src` for `~/src/shop`, are private too. Under a
-profile, a write there fails. Caches and shell histories are not listed.
-"""
+"""Lists the files that a sandbox has written to its private folders, and that the user may miss."""
 
 from __future__ import annotations
 

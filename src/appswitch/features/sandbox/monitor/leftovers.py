@@ -2,9 +2,6 @@
 
 A process gets SIGTERM, and SIGKILL after one second, or after 0.2 seconds while one has the terminal open. Other
 programs of the same name are not touched.
-
-`run` becomes the program, so a separate process, `appswitch-mon`, does this work. Its messages can therefore appear
-after the shell's prompt.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 Editors and `git config` save a file by renaming a new one over it, which removes the mount on the old one. The
 sandbox's inotify instance reports that, and a forked process then restores the mount.
-
-Each sandbox takes one inotify instance, of which many systems allow a user 128.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 Each host records what was done there and what it has learned, as lines of JSON beside its trust file. A full file
 replaces the previous one. Refused joins have their own pair of files, so that strangers cannot displace other entries.
-
-The log stays after `appswitch leave`.
 """
 
 from __future__ import annotations

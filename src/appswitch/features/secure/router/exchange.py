@@ -11,8 +11,6 @@ The keys are sent last, so that by then both sides know of every removal that ei
 
 The first message also names the client's authority. If the server's differs, the host that has missed a `trust rotate`
 gets the *successions* that lead to the new authority, with its ledger. The client then starts again.
-
-Hosts that are all behind one NAT, without forwarding, learn of new and removed members up to 30 s late.
 """
 
 from __future__ import annotations

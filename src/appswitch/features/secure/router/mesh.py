@@ -6,7 +6,7 @@ id that changes when it recreates its device, which lets the other hosts detect 
 A route and an nftables table keep the tunnel's addresses off all other interfaces, and a routing rule keeps them out of
 the tables of VPNs. The device's MTU is 80 bytes less than the interface's. A killed wireguard-go is restarted.
 
-The switch checks these routes and rules every second, and repairs them.
+The routes and firewall rules are checked every second, and repaired.
 """
 
 from __future__ import annotations

@@ -1,8 +1,4 @@
-"""Keeps allow lists (`--egress-allow`) effective: refuses one that cannot hold, and requests that would undo one.
-
-A program with an allow list can run the commands that only show information, such as `ps`, `services` and `denials`.
-Commands that would change something are refused, so that it cannot undo its own restriction.
-"""
+"""Keeps allow lists (`--egress-allow`) effective: refuses one that cannot hold, and requests that would undo one."""
 
 from __future__ import annotations
 

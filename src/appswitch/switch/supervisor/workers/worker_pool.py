@@ -2,7 +2,7 @@
 
 Each worker takes some memory, so a worker that was started on demand exits after 10 s without a program.
 
-There is at most one for each usable processor, which the CPU affinity and quota of `appswitch up` decide.
+There is at most one worker for each usable processor, which the CPU affinity and quota of `appswitch up` decide.
 """
 
 from __future__ import annotations
