@@ -7,7 +7,7 @@ from pathlib import Path
 import difference_reference
 
 from system.differential import known
-from system.differential.test_known_differences import SHOWN
+from system.differential.shown import SHOWN
 
 REFERENCE = difference_reference.PAGE.parent
 PLAYER = known.TABLE.with_name("player")
