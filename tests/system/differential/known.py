@@ -22,7 +22,6 @@ class KnownDifference:
     common: str = ""
     lanes: Sequence[str] = ()
     scenes: Sequence[str] = ()
-    left_out_over_tcp: Sequence[str] = ()
 
 
 @dataclass(frozen=True)
@@ -50,9 +49,6 @@ LANES = {difference.name: difference.lanes for difference in DIFFERENCES if diff
 
 SCENES = {scene for difference in DIFFERENCES for scene in difference.scenes}
 """The scenes that show a difference."""
-
-OVER_TCP = tuple(scene for difference in DIFFERENCES for scene in difference.left_out_over_tcp)
-"""The scenes that are as natively only over a Unix pair."""
 
 
 def for_lane(lane: str) -> list[str]:

@@ -7,7 +7,7 @@ import pytest
 
 from support.program import wait_until
 from support.switch import Switch
-from system.differential.known import OVER_TCP, SCENES
+from system.differential.known import SCENES
 
 FILES = (
     "listeners.py",
@@ -43,7 +43,7 @@ FOR_GOOD = 16
 @pytest.mark.slow
 def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., None]) -> None:
     for file in FILES:
-        compare(switch, file, differing=OVER_TCP)
+        compare(switch, file)
     assert counters(switch)["tcp"] > 0
     assert counters(switch)["unix"] == 0
 

@@ -70,8 +70,3 @@ def test_a_program_shows_each_difference_that_the_player_leaves_out():
 
 def test_the_table_has_exactly_the_scenes_that_show_a_difference():
     assert scenes_in(SCENES / "differences.py") == known.SCENES
-
-
-def test_the_scenes_that_are_left_out_over_tcp_exist():
-    assert known.OVER_TCP
-    assert set(known.OVER_TCP) <= {scene for path in SCENES.glob("*.py") for scene in scenes_in(path)}

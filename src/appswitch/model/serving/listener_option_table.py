@@ -42,7 +42,8 @@ class ListenerOption(NamedTuple):
 _UNENFORCED = "It keeps no client out. The switch warns of that, unless the call fails."
 _AFTER_ACCEPT = "It applies to a connection only after `accept()`, and the switch warns of that."
 _DEVICE = (
-    "With `lo`, the listener is one on loopback. Another device keeps no client out, and the switch warns of that. "
+    "With `lo`, the listener is one on loopback. Another of the program's devices, such as `as0`, keeps no client out, "
+    "and the switch warns of that. The host's devices, such as `eth0`, give `ENODEV`. "
     "Accepted sockets are not bound to the device."
 )
 _NOT_PASSED = "Accepted sockets do not inherit it."

@@ -4,15 +4,15 @@ A connection is queued by a *carrier*, a Unix connection to the listener that pa
 addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes the server's
 listener.
 
-A blocking `connect()` is parked. One that must return while it is in progress leaves its caller with a placeholder
-(`held_connects`), or with a Unix pair that looks as if it were connecting. If neither is possible, it succeeds at once,
-and the connection waits in the switch. A repeated blocking `connect()` then waits until that has been queued.
+The caller gets a placeholder (`held_connects`), or a Unix pair that looks as if it were connecting. A blocking caller
+needs that too, because Python polls its socket after a signal. If neither is possible, a blocking `connect()` is only
+parked. Any other succeeds at once, and the connection waits in the switch. A repeated blocking `connect()` then waits
+until that has been queued.
 """
 
 from __future__ import annotations
 
 import errno
-import math
 import os
 import select
 import socket
@@ -76,9 +76,7 @@ def wait(
                     waiting.park(attempt.program, attempt.call, ours)
                 on_failure.pop_all()
                 return
-    deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
-    returns_early = nonblocking or interrupt or deadline != math.inf
-    if has_room and returns_early and held_connects.begin(attempt, row, addresses, reroute, interrupt=interrupt):
+    if has_room and held_connects.begin(attempt, row, addresses, reroute, interrupt=interrupt):
         return
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
         tcp.connect(attempt, partial(_hold_connection, attempt, row), addresses, interrupt=interrupt)
@@ -86,6 +84,7 @@ def wait(
         if tracer is not None:
             tracer.on_full_queue(attempt.cookie)
         parked = worker.pending.park(attempt.program, attempt.call)
+        deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
         worker.pending.time_out(parked, attempt.cookie, deadline, errno.EINPROGRESS)
         worker.backlog_waiters.wait(row.cookie, lambda: parked.resume(retry))
 
