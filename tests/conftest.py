@@ -177,6 +177,8 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
             text = switch.describe().encode(errors="backslashreplace").decode()  # pytest-xdist can send only UTF-8
             report.sections.append((f"switch in {switch.base}", text))
         report.sections.append(("load average", str(os.getloadavg())))
+        if item.config.getoption("capture") == "no":  # a long run may be cut short before pytest's summary
+            print(f"\n{item.nodeid} failed:\n{report.longreprtext}", flush=True)
     return report
 
 

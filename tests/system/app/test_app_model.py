@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from support import seeds
 from support.program import wait_until
 from system.app.workstation import SHELLS, workstation
 
@@ -229,7 +230,7 @@ COMMANDS = {
 
 
 def test_up_ends_with_one_copy_after_any_events(workstation, pytestconfig):
-    count, seed = pytestconfig.getoption("--events"), pytestconfig.getoption("--seed") or 1
+    count, seed = pytestconfig.getoption("--events"), seeds.choose(pytestconfig, 1)
     rng = random.Random(seed)
     model = Model(workstation, rng)
     model.up(model.worktrees[0])

@@ -195,4 +195,5 @@ def under_sanitizers(seconds, seed, module="fuzz"):
 if __name__ == "__main__":
     seconds = float(sys.argv[1]) if sys.argv[1:] else 60.0
     seed = int(sys.argv[2]) if sys.argv[2:] else random.randrange(1 << 32)
+    print(f"seeds from {seed}", flush=True)
     sys.exit(under_sanitizers(seconds, seed) or under_sanitizers(seconds, seed, "fuzz_datagrams"))

@@ -27,6 +27,7 @@ def test_as_many_programs_as_asked_for(lanes: Lanes) -> None:
     kinds: dict[tuple[str, ...], str] = {}
     for index in range(0, EXAMPLES, BATCH):
         seed = SEED + index // BATCH
+        print(f"DIFF_SEED={seed}", flush=True)
         for kind, difference in play(lanes, min(BATCH, EXAMPLES - index), seed).items():
             if kind not in kinds:
                 kinds[kind] = f"(seed {seed}) {lanes.shrink(difference)}"

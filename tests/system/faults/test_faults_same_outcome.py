@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 import pytest
 
+from support import seeds
 from support.policies import apply, rule
 from system.faults.injecting import add, clear
 from system.grants.world import EVIL, world
@@ -89,7 +90,7 @@ def delaying(host, rate):
 
 
 def test_a_delay_and_the_c_core_change_no_outcome(lab, program_on, pytestconfig):
-    draw = random.Random(pytestconfig.getoption("--seed") or 1)
+    draw = random.Random(seeds.choose(pytestconfig, 1))
     here = lab[0]
 
     def start(host, name, *options):

@@ -12,6 +12,7 @@ from functools import partial
 
 import pytest
 
+from support import seeds
 from support.delay import slow_link
 from support.policies import apply, rule
 from support.program import wait_until
@@ -83,8 +84,7 @@ class Operator:
 
 @pytest.mark.timeout(0)
 def test_planned_operations_lose_no_request(lab, actor_on, pytestconfig):
-    seed = pytestconfig.getoption("--seed") or random.randrange(1 << 32)
-    print(f"seed {seed}")
+    seed = seeds.choose(pytestconfig)
     workers = ("--workers", "2")
     lab.begin(g1=(*GATEWAY, *workers), a=workers, b=workers)
     traffic = Traffic(lab.outside, ("10.78.0.1", PORT), seed)

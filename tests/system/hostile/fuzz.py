@@ -566,6 +566,7 @@ def play(bench: Bench, seed: int, count: int) -> list[str]:
 def main() -> int:
     seconds = float(sys.argv[1]) if len(sys.argv) > 1 else 60.0
     seed = int(sys.argv[2]) if len(sys.argv) > 2 else random.randrange(1 << 32)
+    print(f"seeds from {seed}", flush=True)
     bench = Bench()
     until, calls, before = time.monotonic() + seconds, 0, 0
     told: dict[str, int] = {}

@@ -2,6 +2,7 @@
 
 import pytest
 
+from support import seeds
 from support.modes import MODES
 from system.hosts.placement import Native, Placed, draw, play
 
@@ -12,7 +13,7 @@ pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 def test_placement_changes_no_result(hosts, actor_file, python, owner, pytestconfig):
     lab = hosts(3, mode=owner)
     lab.up()
-    first = pytestconfig.getoption("--seed") or 1000 * MODES.index(owner)
+    first = seeds.choose(pytestconfig, 1000 * MODES.index(owner))
     differences = []
     for seed in range(first, first + pytestconfig.getoption("--applications")):
         steps = draw(seed)

@@ -7,6 +7,7 @@ import random
 
 import pytest
 
+from support import seeds
 from system.mixed import drawing, history
 
 HISTORIES = 10
@@ -25,6 +26,5 @@ def test_the_cluster_behaves_as_the_manual_says(cluster, index, pytestconfig):
         operations = history.parse(options.replay.read_text())
     else:
         seed = index + (random.randrange(0, 1 << 32, 2) if options.seed is None else options.seed)
-        print(f"\n--seed {seed}")
-        operations = drawing.draw(seed)
+        operations = drawing.draw(seeds.announce(seed))
     history.play(operations, cluster)

@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from support import seeds
 from system.kernel.using import need_hooks
 from system.secure import cluster_model
 
@@ -20,6 +21,6 @@ def pytest_generate_tests(metafunc):
 @pytest.mark.timeout(3600)
 def test_the_model_of_a_secure_cluster(hosts, udp_on, seed):
     need_hooks()
-    draw = random.Random(seed)
+    draw = random.Random(seeds.announce(seed))
     rounds = [draw.choices([*WEIGHTS], [*WEIGHTS.values()], k=STEPS_PER_ROUND) for _ in range(ROUNDS)]
     cluster_model.run(hosts, udp_on, seed, draw.randint(3, 5), rounds, ("seccomp", "kernel", "ptrace"))

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from support import modes
+from support import modes, seeds
 from support.program import wait_until
 from support.switch import Switch
 from system.service.loads import Loads, cluster_of_one, roles, status
@@ -32,7 +32,7 @@ MODES = [mode for mode in modes.possible() if mode.name != "user-root"]
 def test_kills_at_any_moment(
     new_switch: Callable[..., Switch], python: str, public: Path, pytestconfig: pytest.Config
 ) -> None:
-    seed = pytestconfig.getoption("--seed") or random.randrange(1 << 32)
+    seed = seeds.choose(pytestconfig)
     kills = pytestconfig.getoption("--kills") // len(MODES)
     switch = new_switch()
     switch.up("--workers", "2", *cluster_of_one())
