@@ -12,8 +12,8 @@ import json
 import os
 import shutil
 import socket
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,9 +24,10 @@ from appswitch.features.apps import plan
 from appswitch.features.apps.file import start_command
 from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.status import InstanceStatus
-from appswitch.linux import libc, storage
+from appswitch.linux import storage
 from appswitch.linux.folder_id import FolderId
 from appswitch.linux.process import procfs
+from appswitch.linux.sockets import unix_paths
 
 _RUNNER_LOG = "runner.log"
 #: Every version empties `logs` when it starts a runner, so this file never describes an earlier one.
@@ -90,19 +91,14 @@ class StateDir:
         self.logs.mkdir(0o700)
         (self.path / "runner.sock").unlink(missing_ok=True)
         sock = socket.socket(socket.AF_UNIX)
-        with self._socket_address() as address:
+        with unix_paths.short_address(self.path / "runner.sock") as address:
             sock.bind(address)
         sock.listen(128)
         return sock
 
     def connect(self) -> socket.socket | None:
         """Connect to the runner. Return None if none is running."""
-        sock = socket.socket(socket.AF_UNIX)
-        with suppress(OSError), self._socket_address() as address:
-            sock.connect(address)
-            return sock
-        sock.close()
-        return None
+        return unix_paths.connect(self.path / "runner.sock")
 
     def has_runner(self) -> bool:
         if (sock := self.connect()) is not None:
@@ -185,12 +181,6 @@ class StateDir:
                 storage.write_atomically(str(path), json.dumps(list(words)).encode())
         except OSError as error:
             raise self.unusable_error(error) from None
-
-    @contextmanager
-    def _socket_address(self) -> Iterator[str]:
-        """Yield a short path to the socket, because the real path may be too long for a socket address."""
-        with libc.closing_fd(os.open(self.path, os.O_PATH | os.O_DIRECTORY)) as fd:
-            yield f"/proc/self/fd/{fd}/runner.sock"
 
 
 def read_origin(path: Path) -> Origin | None:

@@ -13,8 +13,8 @@ import json
 import os
 import shutil
 import socket
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -24,6 +24,7 @@ from appswitch.features.apps import state
 from appswitch.features.apps.browse import settings
 from appswitch.linux import libc, storage
 from appswitch.linux.process import procfs
+from appswitch.linux.sockets import unix_paths
 from appswitch.model.sandbox import user_folders
 
 _RECORD = "browser.json"
@@ -110,17 +111,12 @@ class BrowserDir:
     def listen(self) -> socket.socket:
         """Return the listener at which commands find the proxy. Needs the lock. Raises OSError."""
         (self.path / "proxy.sock").unlink(missing_ok=True)
-        with self._socket_address() as address:
+        with unix_paths.short_address(self.path / "proxy.sock") as address:
             return socket.create_server(address, family=socket.AF_UNIX)
 
     def connect(self) -> socket.socket | None:
         """Connect to the proxy. Return None if none is running."""
-        sock = socket.socket(socket.AF_UNIX)
-        with suppress(OSError), self._socket_address() as address:
-            sock.connect(address)
-            return sock
-        sock.close()
-        return None
+        return unix_paths.connect(self.path / "proxy.sock")
 
     def remove(self) -> bool:
         """Delete the profiles and the directory. Return False if a window or the proxy uses them. Raises OSError."""
@@ -134,12 +130,6 @@ class BrowserDir:
                     shutil.rmtree(Path(_home(), path))
             shutil.rmtree(self.path)
         return True
-
-    @contextmanager
-    def _socket_address(self) -> Iterator[str]:
-        """Yield a short path to the socket, because the real path may be too long for a socket address."""
-        with libc.closing_fd(os.open(self.path, os.O_PATH | os.O_DIRECTORY)) as fd:
-            yield f"/proc/self/fd/{fd}/proxy.sock"
 
 
 def all_dirs(homes: Sequence[str]) -> list[BrowserDir]:
