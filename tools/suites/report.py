@@ -88,4 +88,5 @@ def reruns(judged: Sequence[Judged]) -> str:
             for name in names:
                 lanes.setdefault((name, verdict), []).append(str(run.lane))
     lines = [f"- `{name}` ({', '.join(where)}): {verdict}" for (name, verdict), where in lanes.items()]
-    return "\n".join(["### Run again\n", *lines]) + "\n" if lines else ""
+    intro = "A test that fails without a listed cause is repeated, to tell a difference from a race in the test.\n"
+    return "\n".join(["### Run again\n", intro, *lines]) + "\n" if lines else ""

@@ -50,7 +50,8 @@ def two_parallel(scene: Scene) -> None:
         client.wait()
         good += sum(int(line.split(",")[7]) >= 1 << 20 for line in client.output().splitlines()) >= 10
         server.kill()
-    scene.facts["rounds of 10 clients without a failure of iperf's server"] = f"{good} of {rounds}"
+    fact = "iperf's server can corrupt its heap when parallel clients end, natively too. Rounds that it survived"
+    scene.facts[fact] = f"{good} of {rounds}"
     assert good, "not one round passed"
 
 

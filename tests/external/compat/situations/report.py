@@ -8,7 +8,7 @@ from bench.harness.sections import fill
 
 from ..lanes import NATIVE
 from ..report import section, table
-from .causes import CAUSES, cause_of, is_unexplained
+from .causes import CAUSES, Cause, cause_of, is_unexplained
 from .trial import SIGNALS, SITUATIONS, Outcome, Situation, Trial
 
 HEADING = "## Difficult situations"
@@ -41,7 +41,7 @@ def markdown(outcomes: Outcomes, versions: Mapping[str, str], origin: str) -> st
         HEAD.format(origin=origin),
         _table([situation for situation in SITUATIONS if situation is not SIGNALS], outcomes, versions),
         _table([SIGNALS], outcomes, versions),
-        section("Causes", [_cause(number) for number in range(1, len(CAUSES) + 1)]),
+        section("Causes", [_cause(number, cause) for number, cause in enumerate(_cited(outcomes), 1)]),
         section("Failures without a known cause", [f"- {name}" for name in unexplained(outcomes)]),
     ]
     return "\n\n".join(part.strip() for part in parts if part) + "\n"
@@ -56,12 +56,20 @@ def unexplained(outcomes: Outcomes) -> list[str]:
     ]
 
 
+def _cited(outcomes: Outcomes) -> list[Cause]:
+    """Return the known causes of the trials that have failed, in the order of their numbers."""
+    failed = [trial for trial, lanes in outcomes.items() if any(outcome.failures for outcome in lanes.values())]
+    return [cause for cause in CAUSES if cause in map(cause_of, failed)]
+
+
 def _table(situations: Sequence[Situation], outcomes: Outcomes, versions: Mapping[str, str]) -> str:
     cells: dict[tuple[str, str], dict[Situation, str]] = {}
     runs: dict[Situation, int] = {}
+    cited = _cited(outcomes)
     for trial, lanes in outcomes.items():
         if trial.situation in situations:
-            cells.setdefault((trial.program, versions[trial.packages[0]]), {})[trial.situation] = _cell(trial, lanes)
+            program = trial.program, versions[trial.packages[0]]
+            cells.setdefault(program, {})[trial.situation] = _cell(trial, lanes, cited)
             runs[trial.situation] = lanes[NATIVE].runs
     columns = [situation for situation in situations if situation in runs]
     head = ["program", "version", *(f"{situation.name}, of {runs[situation]}" for situation in columns)]
@@ -69,16 +77,15 @@ def _table(situations: Sequence[Situation], outcomes: Outcomes, versions: Mappin
     return table(head, sorted(rows, key=lambda row: row[0].lower())) if rows else ""
 
 
-def _cell(trial: Trial, lanes: Mapping[str, Outcome]) -> str:
+def _cell(trial: Trial, lanes: Mapping[str, Outcome], cited: Sequence[Cause]) -> str:
     counts = [len(lanes[lane].failures) for lane in trial.situation.lanes]
     text = " / ".join(map(str, counts))
     if max(counts) > len(lanes[NATIVE].failures):
         text = f"**{text}**"
     cause = cause_of(trial)
-    return f"{text} [{CAUSES.index(cause) + 1}]" if cause and any(counts) else text
+    return f"{text} [{cited.index(cause) + 1}]" if cause and any(counts) else text
 
 
-def _cause(number: int) -> str:
-    cause = CAUSES[number - 1]
+def _cause(number: int, cause: Cause) -> str:
     text = f"{number}. *{cause.situation.name.capitalize()} ({', '.join(cause.programs)}).* {cause.text}"
     return fill(text).replace("\n", "\n   ")
