@@ -23,6 +23,7 @@ TARGETS = (
     "bench-host",
     "bench-udp",
     "bench-kernel",
+    "bench-fast-paths",
     "bench-cluster",
     "bench-failover",
     "bench-secure",

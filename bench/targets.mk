@@ -8,7 +8,7 @@ SIM_ARGS ?=
 
 BENCHMARKS := host testing udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
   detection fleet workloads streams busy datagrams pressure sandbox forward app-docker commands failover system-calls \
-  deferring
+  deferring fast-paths
 .PHONY: bench bench-all $(addprefix bench-,$(BENCHMARKS)) sim sim-signing
 
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
@@ -46,6 +46,11 @@ bench-busy: bpf
 bench-datagrams: core
 	@tools/debian-packages.sh dnsmasq-base iproute2 nftables ngtcp2-client ngtcp2-server openssl passt python3 >/dev/null
 	@$(VENV_PYTHON) -m bench.busy.datagrams $(BENCH_ARGS)
+
+# Measure what each fast path of APPSWITCH_WITHOUT gains (as root); writes a section of docs/results/benchmarks.md.
+bench-fast-paths: bpf
+	@tools/debian-packages.sh curl dnsmasq-base golang-go iproute2 nginx-light nodejs python3 wrk >/dev/null
+	@$(VENV_PYTHON) -m bench.fast_paths $(BENCH_ARGS)
 
 # Measure five hosts beside native TCP (as root); writes a section of docs/results/cluster-benchmarks.md.
 bench-cluster: core

@@ -27,7 +27,7 @@ DESCRIPTORS = IDLE_COUNT + 1024
 _CONNECT_S = 120.0
 
 
-def _start_nginx(stack: Stack, program: str, port: int, upstream: str = "", workers: int = 1) -> str:
+def start_nginx(stack: Stack, program: str, port: int, upstream: str = "", workers: int = 1) -> str:
     """Start nginx, and return its address and port. A single worker has all clients in its epoll."""
     owner = None if program == OUTSIDE else stack.network.user
     argv = web.nginx(stack.lab, stack.name, str(port), upstream, workers=workers, connections=DESCRIPTORS, owner=owner)
@@ -37,19 +37,20 @@ def _start_nginx(stack: Stack, program: str, port: int, upstream: str = "", work
     return address
 
 
+def start_proxy(stack: Stack, upstream: str, port: int, idle_count: int) -> Client:
+    """Start nginx as a proxy that has this many idle clients, and return a busy one."""
+    need("wrk")
+    part = stack.part(str(port))
+    argv = web.wrk(stack.lab, start_nginx(part, WEB, port, upstream), keep_alive=True)
+    if idle_count:
+        _hold_connections(part, port, idle_count)
+    return lambda: web.parse_load(part.run(argv))
+
+
 def _proxy(stack: Stack) -> list[Client]:
     """Start a server on another host or in the outside, and two proxies to it, of which the second has idle clients."""
-    need("wrk")
-    upstream = _start_nginx(stack, REMOTE if isinstance(stack.network, Clustered) else OUTSIDE, web.PORT)
-
-    def start(port: int, idle_count: int) -> Client:
-        part = stack.part(str(port))
-        argv = web.wrk(stack.lab, _start_nginx(part, WEB, port, upstream), keep_alive=True)
-        if idle_count:
-            _hold_connections(part, port, idle_count)
-        return lambda: web.parse_load(part.run(argv))
-
-    return list(map(start, PAIR_PORTS, (0, IDLE_COUNT)))
+    upstream = start_nginx(stack, REMOTE if isinstance(stack.network, Clustered) else OUTSIDE, web.PORT)
+    return list(map(partial(start_proxy, stack, upstream), PAIR_PORTS, (0, IDLE_COUNT)))
 
 
 def _hold_connections(stack: Stack, port: int, count: int) -> None:
@@ -63,9 +64,10 @@ def _hold_connections(stack: Stack, port: int, count: int) -> None:
     until(is_ready, "the last idle connection", _CONNECT_S)
 
 
-def _go(server: str, stack: Stack) -> list[Client]:
+def go_clients(server: str, stack: Stack) -> list[Client]:
+    """Start nginx, and return a Go client without idle descriptors and one with them."""
     client = stacks.go_client(stack.lab)
-    url = f"http://{_start_nginx(stack, server, web.PORT)}/"
+    url = f"http://{start_nginx(stack, server, web.PORT)}/"
     return [stacks.timed(stack, client, "-close", f"-idle={n}", url, str(web.CONNECTIONS)) for n in (0, IDLE_COUNT)]
 
 
@@ -75,7 +77,7 @@ def _kernel_server(stack: Stack) -> list[Client]:
 
     def start(program: str, port: int) -> Client:
         part = stack.part(program)
-        argv = web.wrk(stack.lab, _start_nginx(part, program, port, workers=web.WORKERS), keep_alive=False)
+        argv = web.wrk(stack.lab, start_nginx(part, program, port, workers=web.WORKERS), keep_alive=False)
         return lambda: web.parse_load(part.run(argv))
 
     return list(map(start, (WEB, APP), PAIR_PORTS))
@@ -85,7 +87,7 @@ def _kernel_server(stack: Stack) -> list[Client]:
 CASES = {
     "proxy-outside": Case(_proxy),
     "proxy-cluster": Case(_proxy, TWO_SWITCHES),
-    "go": Case(partial(_go, WEB)),
-    "go-outside": Case(partial(_go, OUTSIDE)),
+    "go": Case(partial(go_clients, WEB)),
+    "go-outside": Case(partial(go_clients, OUTSIDE)),
     "kernel-server": Case(_kernel_server, KERNEL_SERVER),
 }

@@ -30,7 +30,8 @@ _TIMEOUT_S = 3
 _CERTIFICATE = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=bench.test"
 
 
-def _streams(stack: Stack, server: str, *directions: str) -> list[Client]:
+def streams(stack: Stack, server: str, *directions: str) -> list[Client]:
+    """Start the server of UDP streams as this program, and return a client for each direction."""
     port = str(UDP_PORTS[STREAM])
     stack.serve(server, [*stack.lab.stream, "serve", port])
 
@@ -60,20 +61,21 @@ def _http3(stack: Stack) -> Client:
     return lambda: parse_load(stack.run([*client, str(large)]))
 
 
-def _round_trips(stack: Stack) -> Client:
+def round_trips(stack: Stack, server: str) -> Client:
+    """Start an echo server for UDP as this program, and return a client that sends one datagram at a time."""
     port = str(UDP_PORTS[ECHO])
-    stack.serve(ECHO, [*stack.lab.udp, "echo", "0.0.0.0", port])
-    argv = *stack.lab.udp, "ping", stack.network.address(ECHO), port, str(report.EXCHANGE_BYTES)
+    stack.serve(server, [*stack.lab.udp, "echo", "0.0.0.0", port])
+    argv = *stack.lab.udp, "ping", stack.network.address(server), port, str(report.EXCHANGE_BYTES)
     stack.wait(*argv, "0")
     return lambda: parse_load(stack.run([*argv, f"{stack.lab.settings.transfer_s:g}"]))
 
 
 def _outside(stack: Stack) -> list[Client]:
-    return _streams(stack, OUTSIDE, "download", "upload")
+    return streams(stack, OUTSIDE, "download", "upload")
 
 
 def _between_hosts(stack: Stack) -> list[Client]:
-    return [*_streams(stack, STREAM, "download"), _http3(stack), _round_trips(stack)]
+    return [*streams(stack, STREAM, "download"), _http3(stack), round_trips(stack, ECHO)]
 
 
 def _lookup(stack: Stack) -> list[Client]:

@@ -49,6 +49,7 @@ class Clustered(Switched):
         super().__init__(lab, cleanup, user, options=["--node-interface", UPLINK])
         options = ["--node-interface", UPLINK, "--join", self.switch.token()]
         self._second = cleanup.enter_context(lab.switch(options=options, enter=self._outside.enter, user=user))
+        self.switches.append(self._second)
 
     def _address(self, program: str) -> str:
         return _REMOTE_ADDRESSES.get(program) or super()._address(program)

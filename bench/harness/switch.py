@@ -5,10 +5,11 @@ from __future__ import annotations
 import os
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
+from operator import sub
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import support.switch
 from appswitch.linux.process import procfs
@@ -17,6 +18,7 @@ from support.command import installed_command
 from support.modes import MYSELF, Mode
 from support.program import Program
 
+from .cpu import process_times
 from .procs import Unavailable, brief, until
 
 TAG = "group=bench"
@@ -25,6 +27,18 @@ TAG = "group=bench"
 def command() -> str:
     """Return the `appswitch` executable: $APPSWITCH, or else the one next to this interpreter."""
     return os.environ.get("APPSWITCH") or str(installed_command())
+
+
+class ProcessorTime(NamedTuple):
+    """The seconds that processes have run, and their clock ticks in user mode and in the kernel."""
+
+    seconds: float
+    user_ticks: float
+    system_ticks: float
+
+
+def _processor_time(pid: int) -> ProcessorTime:
+    return ProcessorTime(process_times(pid).running, *procfs.stat_numbers(pid, 14, 15))
 
 
 @dataclass
@@ -91,6 +105,20 @@ class Switch:
         with _or_unavailable("`appswitch ps` failed"):
             commands = [[f"{PROCESS_NAME} {row['pid']}"] for row in self._fixture.ask("ps")]
         return [pid for pid in procfs.processes() if procfs.command(pid)[:1] in commands]
+
+    def times(self) -> dict[int, ProcessorTime]:
+        """Return the processor time of each of its processes and of its programs' tracers, by pid."""
+        times = {pid: _processor_time(pid) for pid in self.pids()}
+        for pid in self.tracers():
+            with suppress(Unavailable, OSError):  # a tracer exits when no process needs it
+                times[pid] = _processor_time(pid)
+        return times
+
+    def time_since(self, before: Mapping[int, ProcessorTime]) -> ProcessorTime:
+        """Return the processor time that it has used since a call of `times`."""
+        # An idle worker may have exited, and another one started.
+        spent = [map(sub, now, before.get(pid, (0, 0, 0))) for pid, now in self.times().items()]
+        return ProcessorTime(*map(sum, zip(*spent, strict=True)))
 
     def run(
         self, *argv: str, name: str | None = None, transport: str = "auto", options: Sequence[str] = ()

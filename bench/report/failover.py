@@ -16,15 +16,15 @@ PYTHON, PHP, NODE, WRK, NGINX = CLIENTS = "Python", "PHP", "Node", "wrk", "nginx
 INSTANCES = (1, 2)
 
 
-def _cell(client: str, count: int) -> str:
+def cell_of(client: str, count: int) -> str:
     return f"{client}, {count} instance{'s' * (count > 1)}"
 
 
-CELLS = {_cell(client, count): (client, count) for client in CLIENTS for count in INSTANCES}
+CELLS = {cell_of(client, count): (client, count) for client in CLIENTS for count in INSTANCES}
 
 
 def _row(results: Results, client: str) -> list[str]:
-    cells = [_cell(client, count) for count in INSTANCES]
+    cells = [cell_of(client, count) for count in INSTANCES]
     one, two = (results.median(WORKER_TIME, cell, APPSWITCH) for cell in cells)
     return [
         client,

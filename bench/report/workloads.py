@@ -16,13 +16,15 @@ NAME, PLOT = "workload-benchmarks", "workloads.svg"
 CASE, SWITCH_TIME, KERNEL_SHARE = "workloads", "workloads switch time", "workloads switch time in the kernel"
 NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL = "native", "bridge", "floor", "AppSwitch", "user", "kernel"
 CACHED, CACHED_KERNEL = "hosts-cache", "kernel-hosts-cache"
-#: Root's switch with `--transport unix`, which only the streams measure.
+#: Root's switch with `--transport unix`.
 UNIX = "unix"
-NETWORKS = NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL, CACHED, CACHED_KERNEL
+NETWORKS = NATIVE, BRIDGE, FLOOR, APPSWITCH, USER, KERNEL, CACHED, CACHED_KERNEL, UNIX
 #: The networks in the table of rates.
 COLUMNS = BRIDGE, USER, APPSWITCH, UNIX, KERNEL, FLOOR, NATIVE
 #: The workloads that look up a name for most requests. Only they are measured with `--hosts-cache`.
 BY_NAME = "php", "requests", "redis-name", "lookup"
+#: The workloads that are also measured with Unix pairs.
+OVER_UNIX = "nginx-new", "nginx-kept"
 #: The workloads and networks that `run` refuses to combine.
 REFUSED = {("outside-allowed", KERNEL)}
 
@@ -57,6 +59,8 @@ WORKLOADS = {
 
 def is_measured(workload: str, network: str) -> bool:
     """Return whether the page has a figure for this pair."""
+    if network == UNIX:
+        return workload in OVER_UNIX
     return workload in BY_NAME if network in (CACHED, CACHED_KERNEL) else (workload, network) not in REFUSED
 
 
@@ -77,9 +81,11 @@ as AppSwitch and hands over a descriptor, but does nothing else. No switch of th
 
 ![The rate of each workload, divided by the bridge's]({PLOT})
 
-{rates(results, "requests a second", {cell: WORKLOADS[cell][0] for cell in cells})}
+{rates(results, "requests a second", {cell: WORKLOADS[cell][0] for cell in cells}, without=UNIX)}
 
 {_cached(results, cells) if {CACHED, CACHED_KERNEL} & {*networks} else ""}
+
+{_over_unix(results, cells) if UNIX in networks else ""}
 
 ### Method
 
@@ -95,9 +101,12 @@ pages do almost nothing.
     return {f"{NAME}.md": reflow(text) + "\n", PLOT: _plot(results, cells)}
 
 
-def rates(results: Results, unit: str, cells: Mapping[str, str]) -> str:
-    """Return the table of ratios to the bridge, or of plain rates if the run has no bridge. `cells` has the titles."""
-    networks = results.variants(CASE)
+def rates(results: Results, unit: str, cells: Mapping[str, str], without: str = "") -> str:
+    """Return the table of ratios to the bridge, or of plain rates if the run has no bridge.
+
+    `cells` has the titles, and `without` names a network that gets no column.
+    """
+    networks = [network for network in results.variants(CASE) if network != without]
 
     def value(cell: str, network: str) -> str:
         if (cell, network) in REFUSED:
@@ -126,6 +135,22 @@ These clients look up a name for each request. The option
 [`--hosts-cache`](../reference/addresses.md#names-in-etchosts) spares them the DNS query.
 
 {table([f"rate ÷ {BRIDGE}", APPSWITCH, "with the option", KERNEL, f"{KERNEL} with the option"], rows)}
+"""
+
+
+def _over_unix(results: Results, cells: Sequence[str]) -> str:
+    rows = [
+        [WORKLOADS[cell][0], spread(results.ratios(CASE, cell, UNIX, APPSWITCH), 2)]
+        for cell in cells
+        if cell in OVER_UNIX
+    ]
+    return f"""
+### Unix pairs
+
+Under root's switch with [`--transport unix`](../reference/differences.md#unix-sockets-in-place-of-tcp), a pair of Unix
+sockets takes the place of TCP.
+
+{table(["rate", "Unix pair ÷ TCP"], rows)}
 """
 
 

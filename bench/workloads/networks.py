@@ -119,6 +119,8 @@ class Switched(Network):
         self._serve_names(cleanup, self._outside, [OUTSIDE])
         enter = [*self.host.enter, *names.resolver(lab, _OUTSIDE_ADDRESS)]
         self.switch = cleanup.enter_context(lab.switch(options=options, enter=enter, user=user))
+        #: The switches of all of its hosts.
+        self.switches = [self.switch]
 
     def _switch_of(self, program: str) -> Switch:
         return self.switch

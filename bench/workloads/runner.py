@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from functools import partial
-from operator import sub
-
-from appswitch.linux.process import procfs
 
 from ..harness import machine, traps
-from ..harness.cpu import process_times
 from ..harness.lab import Lab
 from ..harness.procs import Unavailable
 from ..harness.stats import Load
-from ..harness.switch import Switch
 from ..report import workloads as report
 from .networks import NETWORKS, Network, Switched
 from .stacks import PYTHON, Client, Stack, php_fpm
@@ -73,12 +68,10 @@ def _compare(lab: Lab, workload: str, starter: Starter, networks: Mapping[str, N
         lab.results.put(report.CASE, cell, name, [load.rate for load in loads])
         if name in switches:
             requests = sum(load.requests for load in loads)
-            (counters, seconds), (counters_after, seconds_after) = before[name], _work(switches[name])
+            switch, (counters, times) = switches[name], before[name]
             if name == report.APPSWITCH:
-                traps.record(lab.results, report.CASE, cell, counters, counters_after, requests)
-            # An idle worker may have exited, and another one started.
-            spent = [map(sub, times, seconds.get(pid, (0, 0, 0))) for pid, times in seconds_after.items()]
-            used, user, system = map(sum, zip(*spent, strict=True))
+                traps.record(lab.results, report.CASE, cell, counters, switch.status()["counters"], requests)
+            used, user, system = switch.time_since(times)
             lab.results.put(report.SWITCH_TIME, cell, name, [1e6 * used / requests])
             lab.results.put(report.KERNEL_SHARE, cell, name, [100 * system / max(1, user + system)])
 
@@ -87,20 +80,5 @@ def _compare(lab: Lab, workload: str, starter: Starter, networks: Mapping[str, N
         clients: dict[str, Callable[[str], Load]] = {}
         for name in networks:
             lab.offer(clients, report.CASE, [workload], name, partial(start, name), stack)
-        before = {name: _work(switch) for name, switch in switches.items()}
+        before = {name: (switch.status()["counters"], switch.times()) for name, switch in switches.items()}
         lab.alternate(report.CASE, [workload], clients, keep)
-
-
-def _work(switch: Switch) -> tuple[traps.Counters, dict[int, tuple[float, ...]]]:
-    """Return the switch's counters, and the `_times` of each of its processes, including its programs' tracers."""
-    status = switch.status()
-    times = {row["pid"]: _times(row["pid"]) for row in status["processes"]}
-    for pid in switch.tracers():
-        with suppress(Unavailable, OSError):  # a tracer exits when no process needs it
-            times[pid] = _times(pid)
-    return status["counters"], times
-
-
-def _times(pid: int) -> tuple[float, ...]:
-    """Return a process's seconds of running, and its user and system ticks."""
-    return process_times(pid).running, *procfs.stat_numbers(pid, 14, 15)

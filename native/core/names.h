@@ -37,7 +37,7 @@
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \
     CLASS(Epolls) X(_censuses) X(_created) X(_creators) X(_known) X(_large) X(_round) X(_scan_skips) X(is_alone) \
-        X(may_probe) X(move) X(records) X(refresh) X(remember) X(should_skip) X(slow_paths) \
+        X(allows_skips) X(may_probe) X(move) X(records) X(refresh) X(remember) X(should_skip) X(slow_paths) \
     CLASS(EpollRecords) X(by_inode) X(is_enabled) X(limit) X(renew) \
     CLASS(EpollsByReader) X(_numbers) X(open) \
     CLASS(EpollReader) X(fd) \

@@ -263,7 +263,7 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
     if (is_required && epoll_find_record(attempt))
         return MOVABLE;
     bool crowded = is_crowded(attempt);
-    if (crowded && !is_required)
+    if (crowded && !is_required && IS(epolls, allows_skips))
         return IMMOVABLE;
     Object process = caller_process(attempt->call);
     refresh(attempt, epolls, process);
@@ -274,7 +274,7 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
         return UNKNOWN;
     if (length(candidates) > max_epolls(is_required))
         return IMMOVABLE;
-    if (crowded && may_probe(attempt, epolls, candidates)) {
+    if (crowded && is_required && may_probe(attempt, epolls, candidates)) {
         attempt->epolls_to_probe = candidates;
         return MOVABLE;
     }

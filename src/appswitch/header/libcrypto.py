@@ -11,13 +11,15 @@ import hashlib
 import importlib
 import struct
 
+from appswitch.linux import features
+
 #: Room for a SHA256_CTX, which has 112 bytes and no pointers.
 _CONTEXT_SIZE = 128
 
 
 def hmac_state(inner_block: bytes, outer_block: bytes) -> bytes:
     """Return the core's `struct hmac_state` for an HMAC with these first blocks, or b"" without the library."""
-    if (library := _load()) is None:
+    if features.left_out(features.LIBCRYPTO) or (library := _load()) is None:
         return b""
     functions = (ctypes.cast(each, ctypes.c_void_p).value for each in (library.SHA256_Update, library.SHA256_Final))
     return struct.pack("PP", *functions) + _context(library, inner_block) + _context(library, outer_block)

@@ -21,6 +21,8 @@ CORE, LAUNCHER = "core", "launcher"
 #: Fast paths of the worker (epoll_probe.py and epoll_records.py in trap/inspection/, features/kernel/worker/direct.py).
 EPOLL_PROBE, EPOLL_RECORDS = "epoll-probe", "epoll-records"
 KERNEL_DIRECT = "kernel-direct"
+#: Choosing TCP instead of a costly search for a socket's epolls (trap/inspection/epolls.py).
+EPOLL_SKIPS = "epoll-skips"
 #: The compiled core's fast path for connects that may fail over (trap/other_hosts/core_placeholders.py).
 CORE_PLACEHOLDER = "core-placeholder"
 #: Its cache for the checks of a local connection (native/core/transports/cached_checks.c).
@@ -30,6 +32,8 @@ DIRECT_FAILOVER = "direct-failover"
 #: Fast paths for datagrams between hosts (relay/other_hosts/). The second builds on the first.
 UDP_BATCHES = "udp-batches"
 UDP_CORE = "udp-core"
+#: The core's direct calls of OpenSSL for those datagrams (header/libcrypto.py).
+LIBCRYPTO = "libcrypto"
 
 
 class Feature:
@@ -103,9 +107,26 @@ FEATURES = {
         fix="run the switch and its programs as root with CAP_BPF and CAP_NET_ADMIN, on Linux 6.6 or later",
     ),
 }
+#: The features that exist only for speed. `make bench-fast-paths` measures what each of them gains.
+FAST_PATHS = (
+    CORE,
+    CACHED_CHECKS,
+    CORE_PLACEHOLDER,
+    DIRECT_FAILOVER,
+    KERNEL_DIRECT,
+    EPOLL_READER,
+    EPOLL_RECORDS,
+    EPOLL_PROBE,
+    EPOLL_SKIPS,
+    UDP_OFFLOAD,
+    UDP_BATCHES,
+    UDP_CORE,
+    LIBCRYPTO,
+    DNS_REPEATS,
+    LAUNCHER,
+)
 #: Features that can be disabled, but are reported separately or not at all.
-_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD, EPOLL_READER, EPOLL_PROBE, KERNEL_DIRECT})
-_UNREPORTED |= {UDP_BATCHES, UDP_CORE, DNS_REPEATS, CORE_PLACEHOLDER, CACHED_CHECKS, DIRECT_FAILOVER, EPOLL_RECORDS}
+_UNREPORTED = frozenset({VETH, VNET, NFTABLES, SOCKET_GUARD, *FAST_PATHS})
 _left_out: frozenset[str] = frozenset()
 
 

@@ -64,7 +64,7 @@ class Epolls:
     """
 
     __slots__ = ("_censuses", "_created", "_creators", "_fdinfo", "_group", "_known", "_large", "_round", "_scan_skips",
-                 "may_probe", "records", "slow_paths")  # fmt: skip
+                 "allows_skips", "may_probe", "records", "slow_paths")  # fmt: skip
 
     def __init__(
         self,
@@ -76,6 +76,7 @@ class Epolls:
         self._group, self._fdinfo = group, fdinfo
         self.slow_paths = slow_paths or SlowPaths()
         self.records = records or EpollRecords(list, is_enabled=False)
+        self.allows_skips = not features.left_out(features.EPOLL_SKIPS)
         self.may_probe = not features.left_out(features.EPOLL_PROBE)
         self._created = 0  # the number of epoll_create() calls so far
         #: The threads whose epoll_create() the kernel may not have executed yet, so that a scan would miss the epoll.
@@ -199,7 +200,7 @@ class Epolls:
         links = {pid: procfs.links(call.tid if pid == group else pid) for pid in processes}
         total = sum(map(len, links.values()))
         excess = max(0, len(links[group]) - MANY_DESCRIPTORS, total - _MANY_IN_PROGRAM)
-        self._scan_skips[group] = excess // _DESCRIPTORS_PER_SKIP
+        self._scan_skips[group] = excess // _DESCRIPTORS_PER_SKIP if self.allows_skips else 0
         if total >= CROWDED:
             self.slow_paths.note(EPOLL_SEARCH)
         epolls = [(pid, n) for pid in processes for n, link in links[pid].items() if link == epoll.EVENTPOLL]
@@ -237,7 +238,7 @@ class Epolls:
         epoll or among too many epolls. With `may_skip`, it also does so instead of a costly search. `reading` is a
         result of `registrations`, if the caller has one. The caller owns the copies.
         """
-        if may_skip and self._round and _is_crowded(call.tid, number):
+        if may_skip and self.allows_skips and self._round and _is_crowded(call.tid, number):
             return None
         if not (candidates := self.containing(call, number, ours, MAX_EPOLLS_SEARCHED, may_skip=may_skip)):
             return None if candidates is None else []
@@ -263,7 +264,7 @@ class Epolls:
         return items
 
     def _note_length(self, location: tuple[int, int], length: int) -> None:
-        if length > EPOLL_LARGE:
+        if length > EPOLL_LARGE and self.allows_skips:
             if len(self._large) > MAX_CACHED:
                 self._large.clear()
             self._large[location] = length // _BYTES_PER_SKIP
