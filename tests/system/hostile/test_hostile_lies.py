@@ -15,12 +15,10 @@ from support.switch import Switch
 
 pytestmark = pytest.mark.slow
 
-#: Said on purpose: netfilter's options are refused unasked; TCP stops listening (docs/reference/differences.md); an
-#: epoll has an ioctl of its own.
+#: Said on purpose: netfilter's options are refused unasked, and an epoll has an ioctl of its own.
 OTHERWISE = {
     "setsockopt connected 0/2147483647": "EPERM",
     "setsockopt listening 0/2147483647": "EPERM",
-    "connect listening from readonly": "EISCONN",
     "ioctl of epoll": "ENOTTY",
 }
 TIMES = 300

@@ -34,8 +34,9 @@ DEVICE_INDEX = (SOL_SOCKET, SO_BINDTOIFINDEX)
 
 def reachable_address(native: View, address: bytes) -> bytes:
     """Return the address at which clients reach a listener that is bound to `address`, and perhaps to a device."""
-    is_on_lo = native.getsockopt(*DEVICE_INDEX) == LOOPBACK_INDEX
-    return loopback_like(address) if is_on_lo and not is_loopback(address) else address
+    if is_loopback(address) or is_link_local6(address):  # such an address implies its device
+        return address
+    return loopback_like(address) if native.getsockopt(*DEVICE_INDEX) == LOOPBACK_INDEX else address
 
 
 def review(
