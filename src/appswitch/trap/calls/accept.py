@@ -15,6 +15,7 @@ from functools import partial
 from socket import SOL_SOCKET
 
 from appswitch.linux.arch import NR
+from appswitch.linux.libc import closing_fd
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.service import Service
@@ -147,28 +148,41 @@ def deliver(worker: Worker, listener: Listener, server_fd: int, addresses: Conne
     """Pass a copy to a blocked accept(), or queue it. Raises BlockingIOError if full, or OSError if closed."""
     if listener.defer_seconds and defer(worker, listener.row, server_fd, addresses):
         return
-    while (waiter := worker.listeners.accepting.next_waiter(listener)) is not None:
-        copy = os.dup(server_fd)
-        if answer_waiter(worker, waiter, listener, copy, addresses):
+    while listener.waiting:
+        copy = _copy_with_view(server_fd)  # if descriptors have run out, the call must keep waiting
+        waiter = worker.listeners.accepting.next_waiter(listener)
+        if waiter is not None and answer_waiter(worker, waiter, listener, copy, addresses):
             return
         os.close(copy)
     answers.send_carrier(handoff.open_carrier(listener.row.listener), server_fd, addresses)
 
 
+def _copy_with_view(fd: int) -> int:
+    """Return a copy of a socket, and create its view, which needs spare descriptors for a moment. Raises OSError."""
+    copy = os.dup(fd)
+    try:
+        view(copy)
+    except OSError:
+        os.close(copy)
+        raise
+    return copy
+
+
 def deliver_established(worker: Worker, listener: Listener, server_fd: int, addresses: ConnectionAddresses) -> None:
-    """Like `deliver`, for a connection that is already established. It waits for queue space if necessary."""
+    """Like `deliver`, but wait for queue space if necessary. Raises OSError only if descriptors have run out."""
     try:
         deliver(worker, listener, server_fd, addresses)
     except BlockingIOError:
         full_queue.put(worker, listener.row, server_fd, addresses)
-    except OSError:
-        pass  # the listener has just closed, so the client sees the connection end immediately
+    except OSError as error:  # if the listener has just closed, the client sees the connection end immediately
+        if worker.handle_fd_shortage(error):
+            raise
 
 
 def answer_waiter(
     worker: Worker, waiter: WaitingCall, listener: Listener, server_fd: int, addresses: ConnectionAddresses
 ) -> bool:
-    """Answer a parked accept() with the socket or an error. If it was cancelled, return False and close nothing."""
+    """Answer a parked accept() with the socket or an error. Return False if the caller still owns the socket."""
     with waiter:
         return _answer_accept(
             worker, waiter.program, waiter.call, flags_of(waiter.call), listener, server_fd, addresses
@@ -185,8 +199,13 @@ def _answer_accept(
     addresses: ConnectionAddresses,
 ) -> bool:
     """Answer any accept(), as `answer_waiter` describes. Its arguments `a1` and `a2` receive the client's address."""
+    try:
+        cookie = cookie_of(view(server_fd))
+    except OSError as error:  # no descriptor is free for the view
+        worker.failed(program, call, error)
+        return False
     client, server = (addresses.client, addresses.client_port), (addresses.server, addresses.server_port)
-    cookie, options = cookie_of(view(server_fd)), inherit(listener, server_fd, addresses.kind)
+    options = inherit(listener, server_fd, addresses.kind)
     end = SocketRecord(cookie, program.number, addresses.kind, listener.family, True, server, client, options=options)
     if addresses.kind == TCP:
         end.binding = allow_rebinding(view(server_fd))
@@ -301,8 +320,8 @@ def await_late_addresses(worker: Worker, carrier: int) -> None:
         if (dequeued := worker.receiver.receive(carrier)) is None:
             return
         server_fd, addresses = dequeued
-        if (listener := worker.listeners.at_path(path)) is not None:
-            deliver_established(worker, listener, server_fd, addresses)
-        os.close(server_fd)
+        with closing_fd(server_fd):
+            if (listener := worker.listeners.at_path(path)) is not None:
+                deliver_established(worker, listener, server_fd, addresses)
 
     handle = worker.events.watch(carrier, on_addresses)
