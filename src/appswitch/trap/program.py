@@ -142,7 +142,10 @@ class SignalTracerHandle(Protocol):
         """Record that a blocking connect() on a TCP socket has begun to wait for space in an accept queue."""
 
     def owes_interruption(self, cookie: int) -> bool:
-        """Return, once, whether the socket's connect() was restarted only so that it begins before it gives EINTR."""
+        """Return whether the socket's connect() was restarted only so that it begins before it gives EINTR."""
+
+    def on_interrupted(self, cookie: int) -> None:
+        """Record that such a connect() has begun, and gets its EINTR."""
 
     def close(self) -> None: ...
 

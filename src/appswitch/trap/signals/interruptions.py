@@ -28,10 +28,14 @@ _NOT_REPEATED = (errno.ENOENT, errno.ENOBUFS, errno.EFAULT, errno.EBADF, errno.E
 
 
 class LostConnect(NamedTuple):
-    """The descriptor argument of a connect(), and the errno or 0 that its thread did not receive."""
+    """The descriptor argument of a connect(), and the errno or 0 that its thread did not receive.
+
+    `is_certain` is False if the answer seemed to arrive. It was then lost only if a tracer announces a restart.
+    """
 
     number: int
     error: int
+    is_certain: bool = True
 
 
 class TakenError(NamedTuple):
@@ -66,6 +70,10 @@ class Interruptions:
         if call.nr == NR.connect and error not in _NOT_REPEATED:
             self.connects[call.tid] = LostConnect(call.a0, error)
 
+    def on_interrupting_connect(self, call: Call) -> None:
+        """Record that a connect() is answered with EINTR. If the thread missed that, its restart would wait forever."""
+        self.connects[call.tid] = LostConnect(call.a0, errno.EINTR, is_certain=False)
+
     def expect_more(self) -> None:
         """Record that a signal has just interrupted some call."""
         now = time.monotonic()
@@ -76,4 +84,6 @@ class Interruptions:
     def take_connect(self, call: Call) -> int | None:
         """Forget the thread's lost connect(), and return its result if this call is for the same descriptor."""
         lost = self.connects.pop(call.tid, None)
-        return lost.error if lost is not None and lost.number == call.a0 else None
+        if lost is None or lost.number != call.a0:
+            return None
+        return lost.error if lost.is_certain or self.restarts.get(call.tid) == call.id else None

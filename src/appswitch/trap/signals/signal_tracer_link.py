@@ -83,9 +83,10 @@ class SignalTracerLink:
         self._queue_waiters.add(cookie)
 
     def owes_interruption(self, cookie: int) -> bool:
-        is_owed = cookie in self._owed
+        return cookie in self._owed
+
+    def on_interrupted(self, cookie: int) -> None:
         self._owed.discard(cookie)
-        return is_owed
 
     def close(self) -> None:
         self._program.signal_tracer = None
@@ -166,6 +167,7 @@ class SignalTracerLink:
             return state == TCP_SYN_SENT or waited_for_queue
         if was_parked or waited_for_queue:
             if self.owes_interruption(cookie):  # the restart has not begun it either
+                self.on_interrupted(cookie)
                 return True
             self._owed.add(cookie)  # it waits for a full accept queue, and after EINTR nothing would connect it
         return False

@@ -49,14 +49,31 @@ def wait(
     `retry` restarts a parked call, and `reroute` a connect that has a placeholder. Only the former needs no descriptor,
     so when the worker can spare none, a non-blocking connect() raises Failure.
     """
+    tracer = attempt.program.signal_tracer
+    if tracer is None or not tracer.owes_interruption(attempt.cookie):
+        _wait(attempt, row, addresses, retry, reroute, interrupt=False)
+        return
+    _wait(attempt, row, addresses, retry, reroute, interrupt=True)  # it raises if another signal has ended the call
+    tracer.on_interrupted(attempt.cookie)
+    attempt.program.interruptions.on_interrupting_connect(attempt.call)
+
+
+def _wait(
+    attempt: Attempt,
+    row: Service,
+    addresses: ConnectionAddresses,
+    retry: Callable[[], None],
+    reroute: Reroute,
+    *,
+    interrupt: bool,
+) -> None:
+    """Do the work of `wait`. With `interrupt`, the connect begins, and the call is answered with EINTR."""
     worker = attempt.worker
     nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)
     has_room = worker.backlog_waiters.has_room(row.cookie)
     if nonblocking and not has_room:
         worker.counters.add("backlog_full")
         raise Failure(errno.ENOBUFS)
-    tracer = attempt.program.signal_tracer
-    interrupt = tracer is not None and tracer.owes_interruption(attempt.cookie)
     if has_room and unix.is_possible(attempt, row.transport):
         ours, theirs = _connecting_pair()
         with ExitStack() as on_failure, ours:
@@ -81,7 +98,7 @@ def wait(
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
         tcp.connect(attempt, partial(_hold_connection, attempt, row), addresses, interrupt=interrupt)
     else:
-        if tracer is not None:
+        if (tracer := attempt.program.signal_tracer) is not None:
             tracer.on_full_queue(attempt.cookie)
         parked = worker.pending.park(attempt.program, attempt.call)
         deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
