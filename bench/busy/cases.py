@@ -27,10 +27,11 @@ DESCRIPTORS = IDLE_COUNT + 1024
 _CONNECT_S = 120.0
 
 
-def start_nginx(stack: Stack, program: str, port: int, upstream: str = "", workers: int = 1) -> str:
+def start_nginx(stack: Stack, program: str, port: int, upstream: str = "", workers: int = 1, flags: str = "") -> str:
     """Start nginx, and return its address and port. A single worker has all clients in its epoll."""
     owner = None if program == OUTSIDE else stack.network.user
-    argv = web.nginx(stack.lab, stack.name, str(port), upstream, workers=workers, connections=DESCRIPTORS, owner=owner)
+    listen = f"{port} {flags}".strip()
+    argv = web.nginx(stack.lab, stack.name, listen, upstream, workers=workers, connections=DESCRIPTORS, owner=owner)
     stack.serve(program, argv)
     address = f"{stack.network.address(program)}:{port}"
     stack.wait_for_page(f"http://{address}/")

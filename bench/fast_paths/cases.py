@@ -76,9 +76,10 @@ def _case(create: NetworkFactory, start: Callable[[Stack], Client]) -> Case:
     return partial(_on_network, create, start)
 
 
-def _new_connections(stack: Stack) -> Client:
+def _new_connections(stack: Stack, flags: str = "") -> Client:
     need("wrk")
-    argv = web.wrk(stack.lab, busy.start_nginx(stack, APP, web.PORT, workers=web.WORKERS), keep_alive=False)
+    address = busy.start_nginx(stack, APP, web.PORT, workers=web.WORKERS, flags=flags)
+    argv = web.wrk(stack.lab, address, keep_alive=False)
     return lambda: web.parse_load(stack.run(argv))
 
 
@@ -140,7 +141,7 @@ def _starts(lab: Lab, without: str) -> Sample:
 #: The workloads, by the names of the rows in report/fast_paths.py.
 CASES: dict[str, Case] = {
     "core": _case(Switched, _new_connections),
-    "cached-checks": _case(Switched, _new_connections),
+    "cached-checks": _case(Switched, partial(_new_connections, flags="deferred")),
     "core-placeholder": partial(_with_failover, failover_report.NODE),
     "direct-failover": partial(_with_failover, failover_report.NGINX),
     "kernel-direct": _case(WithKernelServer, _new_connections),

@@ -34,7 +34,7 @@ _BUSY_PROXY = f"nginx with {IDLE_COUNT:,} clients, to the outside"
 #: The rows, by the names that `--only` takes.
 ROWS = {
     "core": Row(features.CORE, _NEW_CONNECTIONS),
-    "cached-checks": Row(features.CACHED_CHECKS, _NEW_CONNECTIONS),
+    "cached-checks": Row(features.CACHED_CHECKS, f"{_NEW_CONNECTIONS} with `TCP_DEFER_ACCEPT`"),
     "core-placeholder": Row(features.CORE_PLACEHOLDER, "Node, to two instances on another host"),
     "direct-failover": Row(features.DIRECT_FAILOVER, "nginx, to two instances on another host"),
     "kernel-direct": Row(features.KERNEL_DIRECT, f"{_NEW_CONNECTIONS} with the kernel generator"),

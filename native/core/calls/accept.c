@@ -23,10 +23,7 @@ static int dequeue(Object listener, int sock, struct connection_addresses *addre
 }
 
 /* Return whether accept() cannot block for more than a tick. Another worker may empty the queue before we do. */
-static bool can_dequeue(Object listener, int sock)
-{
-    return IS(core.worker, is_only_worker) || was_untimed(sock, as_unsigned(GET(listener, cookie)));
-}
+static bool can_dequeue(int sock) { return IS(core.worker, is_only_worker) || is_untimed(sock); }
 
 /* Answer accept() from the queue. Return false if there was no valid connection at its head. */
 static bool accept_from_queue(const struct call *call, Object listener, int sock)
@@ -52,7 +49,7 @@ bool wake_waiter(Object listener)
     int sock = (int)GET_INT(listener, number), events = poll_readable(sock, 0);
     if (events) {
         struct connection_addresses addresses;
-        int end = events == POLLIN && can_dequeue(listener, sock) ? dequeue(listener, sock, &addresses) : -1;
+        int end = events == POLLIN && can_dequeue(sock) ? dequeue(listener, sock, &addresses) : -1;
         if (end < 0)
             return false;
         give_to_waiter(listener, waiter, end, &addresses);
@@ -82,7 +79,7 @@ bool handle_accept(struct call *call)
     if (events & (POLLHUP | POLLRDHUP))
         return false;
     if (events)
-        return can_dequeue(listener, sock) && accept_from_queue(call, listener, sock);
+        return can_dequeue(sock) && accept_from_queue(call, listener, sock);
     if (checked(fcntl(sock, F_GETFL)) & O_NONBLOCK)
         call_answer(call, EAGAIN);
     else

@@ -1,11 +1,9 @@
-/* Remembers the results of checks that a busy program would otherwise repeat for each connection. A lost entry only
- * means that the check is made again.
+/* Remembers the results of the checks that a listener's options would otherwise need for each connection. A lost entry
+ * only means that the check is made again.
  */
 #include "transports.h"
 
 enum { ENTRIES = 256 };
-/* Seconds for which a listener's timeout is assumed unchanged, and an acceptor's queue is assumed not to be full. */
-static const double TIMEOUT_LIFETIME = 0.05, DRAIN_LIFETIME = 0.002;
 
 /* Some checks of a busy listener are made only for its first connections in each period of so many seconds. */
 enum { CHECKS_PER_PERIOD = 16 };
@@ -67,37 +65,3 @@ static struct pace deferring[ENTRIES];
 bool keeps_deferring(uint64_t cookie) { return is_busy(deferring, cookie); }
 
 void note_declined_deferral(uint64_t cookie) { deferring[cookie % ENTRIES].uses = 0; }
-
-/* Like is_untimed(), as of a moment ago. Use it only before accepting a connection that poll() has just reported. */
-bool was_untimed(int sock, uint64_t cookie)
-{
-    static struct {
-        uint64_t cookie;
-        double until;
-    } untimed[ENTRIES];
-    __auto_type known = &untimed[cookie % ENTRIES];
-    if (known->cookie == cookie && now() < known->until && is_enabled())
-        return true;
-    if (!is_untimed(sock))
-        return false;
-    known->cookie = cookie;
-    known->until = now() + TIMEOUT_LIFETIME;
-    return true;
-}
-
-/* Return whether to empty an acceptor's queue before connecting to it. Each connect discards the connections ahead of
- * its own anyway, so this only keeps the queue from being full.
- */
-bool is_drain_due(int acceptor)
-{
-    static struct {
-        int acceptor;
-        double until;
-    } drained[ENTRIES];
-    __auto_type known = &drained[acceptor % ENTRIES];
-    if (known->acceptor == acceptor && now() < known->until && is_enabled())
-        return false;
-    known->acceptor = acceptor;
-    known->until = now() + DRAIN_LIFETIME;
-    return true;
-}

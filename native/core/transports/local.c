@@ -86,8 +86,7 @@ static int to_acceptor(const struct attempt *attempt, int *error)
         return -1;
     }
     int acceptor = (int)as_int(C_METHOD(found, fileno));
-    if (is_drain_due(acceptor))
-        drain(acceptor);
+    drain(acceptor);
     union address inside;
     socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(acceptor_choice, 1));
     *error = connect(attempt->sock, &inside.any, size) ? errno : 0;

@@ -69,8 +69,6 @@ struct published published_options(uint64_t cookie, long table_version);
 bool are_options_due(uint64_t cookie);
 bool keeps_deferring(uint64_t cookie);
 void note_declined_deferral(uint64_t cookie);
-bool was_untimed(int sock, uint64_t cookie);
-bool is_drain_due(int acceptor);
 
 /* flows.c */
 void flows_attach(void);

@@ -25,7 +25,7 @@ KERNEL_DIRECT = "kernel-direct"
 EPOLL_SKIPS = "epoll-skips"
 #: The compiled core's fast path for connects that may fail over (trap/other_hosts/core_placeholders.py).
 CORE_PLACEHOLDER = "core-placeholder"
-#: Its cache for the checks of a local connection (native/core/transports/cached_checks.c).
+#: Its cache for the checks of a listener's options (native/core/transports/cached_checks.c).
 CACHED_CHECKS = "cached-checks"
 #: The clients that need no placeholder (trap/inspection/failover_clients.py).
 DIRECT_FAILOVER = "direct-failover"
