@@ -79,8 +79,8 @@ command's own.
 
 Every sample has new switches and servers, and follows one run that is not counted. The switch is root's, unless the row
 says *user*. Where a row names a client, it makes a new connection for each request. A path stays only if it gains at
-least a tenth in rate or in processor time, or if an option needs it. `cached-checks` stays for the second reason:
-without it, every server would pay for the support of `TCP_DEFER_ACCEPT` and of options that are set after `listen()`.
+least a tenth in rate or in processor time, or if an option needs it. `cached-checks` is at that limit, but
+without it every server would pay for the support of `TCP_DEFER_ACCEPT` and of options that are set after `listen()`.
 
 {gaps(run.results)}
 """
