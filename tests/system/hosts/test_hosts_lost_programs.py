@@ -47,7 +47,11 @@ VARIANTS = pytest.mark.parametrize(
     "variant",
     [
         pytest.param(Variant(), marks=[SLOW, pytest.mark.also_secure], id="root"),
-        pytest.param(Variant(MODES[1]), marks=EXTENDED, id="user"),
+        pytest.param(
+            Variant(MODES[1]),
+            marks=[EXTENDED, pytest.mark.not_in("secure", reason="has a user's own switch")],
+            id="user",
+        ),
         pytest.param(
             Variant(options=KERNEL), marks=[EXTENDED, pytest.mark.not_in("user", reason="needs eBPF")], id="kernel"
         ),
