@@ -654,7 +654,10 @@ def backlog_listener_closed() -> object:
     late.setblocking(False)
     found = [told(late.connect, server.getsockname())]
     server.close()
-    return found, poll(late, LIMIT), error_of(late) != 0, error_of(late)
+    found.append("ERR" in poll(late, LIMIT))
+    # The worker needs two steps to set all events (tcp.failure_events in known.toml). It answers this call after both.
+    late.getsockname()
+    return found, poll(late), error_of(late) != 0, error_of(late)
 
 
 @scene
