@@ -1,5 +1,7 @@
 """Ways into a container from outside and out of it, other hosts, and what a restart does to them."""
 
+import errno
+import select
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
@@ -52,14 +54,26 @@ def test_clients_of_a_published_port_wait_for_a_stopped_server(docker: Machine, 
     docker.sh(f"{RUN} -d --name stopped -p 7080:80 {HTTPD}")
     docker.wait_service("stopped")
     docker.sh("docker pause stopped")
+    workers = " ".join(str(row["pid"]) for row in docker.ask("status")["processes"] if row["role"].startswith("worker"))
+    socks: list[socket.socket] = []
+
+    def is_new_client_held() -> bool:
+        socks.append(sock := stack.enter_context(hosts[1].namespace.call(socket.socket)))
+        sock.setblocking(False)
+        assert sock.connect_ex((hosts[0].address, 7080)) == errno.EINPROGRESS
+        return not select.select([], [sock], [], 0.3)[1]
+
     with ExitStack() as stack:
-        address = hosts[0].address, 7080
-        socks = hosts[1].namespace.call(
-            lambda: [stack.enter_context(socket.create_connection(address, DEADLINE)) for _ in range(300)]
-        )
-        for sock in socks:
-            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
+        docker.sh(f"kill -STOP {workers}")  # so a crowd arrives before the port can hold it back
+        try:
+            assert not any(is_new_client_held() for _ in range(300))
+        finally:
+            docker.sh(f"kill -CONT {workers}")
+        wait_until(is_new_client_held, docker.logs)
         docker.sh("docker unpause stopped")
+        for sock in socks:
+            sock.settimeout(DEADLINE)
+            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
         assert {sock.recv(12)[-3:] for sock in socks} == {b"200"}
     docker.sh("docker rm -f stopped")
 
