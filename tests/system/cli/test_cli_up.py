@@ -69,7 +69,7 @@ def test_a_released_switch(
     use(switch, versions.today)
     run = ["run", "--name=a", "--health=tcp", "--hostname", "--weight=2", "--expose=9443:80", "--at=gateways", "true"]
     if version == "0.1.0":
-        assert "does not support --health, --hostname, --weight, --at: run" in refusal(switch, *run, status=125)
+        assert "does not support --hostname, --at, --weight, --health: run" in refusal(switch, *run, status=125)
         assert "up --upgrade" in refusal(switch, "drain", "--host", ".")
     else:
         switch.cli(*run)

@@ -205,6 +205,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
     required = {
         "attach": {"device": {}, "fds": {}},
         "inspect": {"target": "x"},
+        "debug": {"target": "x"},
         "resolve": {"target": "x"},
         "app": {"file": "x", "names": []},
         "forget_ports": {"file": "x", "parts": [], "ports": []},
