@@ -38,6 +38,7 @@ libc6-dev       -
 python3-dev     -
 musl-tools      musl-gcc
 libc-ares-dev   -
+adns-tools      adnshost
 strace          strace
 tcpdump         tcpdump
 nmap            nmap

@@ -27,8 +27,9 @@ RESOLVED_UPSTREAMS_PATH = "/run/systemd/resolve/resolv.conf"
 _RESOLVED_ADDRESS, _RESOLVED_SOCKET = b"127.0.0.53", b": 3500007F:0035 "
 #: Seconds for which the choice between the two files is kept.
 _CHOICE_LIFETIME = 2.0
-#: The search domains between ours and the host's (`search_end.py`). No label of a program's name begins with `_`.
-FIRST_MARKER, SECOND_MARKER = MARKERS = f"_end1.{DOMAIN}", f"_end2.{DOMAIN}"
+#: The search domains between ours and the host's (`search_end.py`). No program's name can end in `.localhost`. They
+#: are valid hostnames, because GNU adns gives up its search at any other domain.
+FIRST_MARKER, SECOND_MARKER = MARKERS = f"end1.localhost.{DOMAIN}", f"end2.localhost.{DOMAIN}"
 MAX_SERVERS = 3  # MAXNS of <resolv.h>
 MAX_TIMEOUT = 30  # RES_MAXRETRANS
 _MAX_SEARCH_LINE = 254  # musl ignores a longer line

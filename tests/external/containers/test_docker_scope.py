@@ -331,7 +331,10 @@ def test_containers_that_share_a_network_share_loopback_also_with_native_process
 def test_search_domains_and_options_are_kept(docker: Machine) -> None:
     options = "-l appswitch.weight=1 --dns-search lab.test --dns-option ndots:2"
     said = docker.sh(f"{RUN} --rm {options} {BOX} cat /etc/resolv.conf")
-    assert said.splitlines()[1:] == ["search appswitch _end1.appswitch _end2.appswitch lab.test", "options ndots:2"]
+    assert said.splitlines()[1:] == [
+        "search appswitch end1.localhost.appswitch end2.localhost.appswitch lab.test",
+        "options ndots:2",
+    ]
 
 
 @pytest.mark.security

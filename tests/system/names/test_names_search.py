@@ -9,6 +9,7 @@ import shutil
 
 import pytest
 
+from appswitch.dns.resolv_conf import MARKERS
 from support import modes
 from support.internet import RESOLVER
 from support.needs import need
@@ -87,13 +88,28 @@ def test_the_jvm_finds_no_stranger(internet, public):
     assert results(internet[0], need("java"), program, "six", "db") == ["fd00:0:0:0:0:0:0:7", DB]
 
 
+def test_a_resolver_that_takes_only_hostnames_searches_past_the_markers(internet):
+    def search(name):
+        return results(internet[0], need("adnshost"), "--search", "--type", "a", name)
+
+    assert search("other") == [f"other.corp.test A {STRANGER4}"]
+    assert search("db") == [f"db.appswitch A {DB}"]
+
+
+@pytest.mark.security
+@pytest.mark.parametrize("marker", MARKERS)
+def test_no_program_can_take_a_name_below_a_marker(internet, marker):
+    """It would get everybody's searches for `other`, whoever owns that name."""
+    assert "cannot be a name" in internet[0].check(["true"], status=125, options=[f"--name=other.{marker}"]).stderr
+
+
 @pytest.mark.parametrize("library", ["glibc", "go"])
 def test_an_allow_list_denies_no_step_of_such_a_search(internet, resolver_program, library):
     options = [f"--name=listed-{library}", "--egress-allow=git.test"]
     assert results(internet[0], resolver_program(library), "6:db", "6:other", options=options) == ["none", "none"]
     denied = {name for name, _ in denials(internet[0], f"listed-{library}")}
     assert "other.corp.test" in denied
-    assert not [name for name in denied if name.startswith("db") or "_end" in name]
+    assert not [name for name in denied if name.startswith("db") or name.endswith(MARKERS)]
 
 
 def test_a_search_for_another_type_ends_too(internet):
@@ -106,7 +122,16 @@ def test_a_search_for_another_type_ends_too(internet):
 
 
 def test_the_steps_after_the_second_marker_get_an_answer_that_c_ares_does_not_cache(internet):
-    questions = ["db._end2.appswitch", "AAAA", "db.corp.test", "AAAA", "db.lab.test", "AAAA", "db.corp.test", "AAAA"]
+    questions = [
+        "db.end2.localhost.appswitch",
+        "AAAA",
+        "db.corp.test",
+        "AAAA",
+        "db.lab.test",
+        "AAAA",
+        "db.corp.test",
+        "AAAA",
+    ]
     printed = "".join(results(internet[0], need("dig"), "+noall", "+comments", *questions))
     assert re.findall(r"status: (\w+)", printed) == ["NXDOMAIN"] * 3 + ["NOERROR"]
 

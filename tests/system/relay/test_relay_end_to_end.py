@@ -138,13 +138,13 @@ def test_the_hosts_resolver_file_is_followed(web: Any, relay: Any) -> None:
     seen = relay.run_dir / "resolv.conf"
     assert seen.read_text().split("\n")[:2] == [
         "nameserver 100.64.0.53",
-        "search appswitch _end1.appswitch _end2.appswitch example.com",
+        "search appswitch end1.localhost.appswitch end2.localhost.appswitch example.com",
     ]
     inode = seen.stat().st_ino
     relay.host_file.write_text("nameserver 192.0.2.9\nsearch a.example b.example\noptions ndots:2\n")
     exchange(web.socket(), "192.0.2.1", "www.test")
     assert seen.read_text().split("\n")[1:3] == [
-        "search appswitch _end1.appswitch _end2.appswitch a.example b.example",
+        "search appswitch end1.localhost.appswitch end2.localhost.appswitch a.example b.example",
         "options ndots:2",
     ]
     assert seen.stat().st_ino == inode

@@ -98,7 +98,7 @@ def test_search_domains_and_a_change_of_the_hosts_resolvers(
     assert [actor("1") for actor in served] == [1, 1]  # they have their names
     file = asker("open('/etc/resolv.conf').read().splitlines()")
     assert file[1:] == [
-        "search appswitch _end1.appswitch _end2.appswitch corp.test",
+        "search appswitch end1.localhost.appswitch end2.localhost.appswitch corp.test",
         "options ndots:2 timeout:30 attempts:1",
     ], file
     # A name of ours is ours before any domain of the host's is tried, also a dotted one that ndots would search for.

@@ -21,20 +21,22 @@ def test_the_hosts_search_domains_and_options_stay() -> None:
     host = "domain old.example\nsearch a.example  b.example\noptions ndots:2 rotate\noptions timeout:1\n"
     assert composed(host, "h1.example.com") == [
         "nameserver 100.64.0.53",
-        "search appswitch _end1.appswitch _end2.appswitch a.example b.example",
+        "search appswitch end1.localhost.appswitch end2.localhost.appswitch a.example b.example",
         "options ndots:2 rotate",
         "options timeout:1",
     ]
 
 
 def test_the_last_of_domain_and_search_counts() -> None:
-    assert "search appswitch _end1.appswitch _end2.appswitch c.example" in composed(
+    assert "search appswitch end1.localhost.appswitch end2.localhost.appswitch c.example" in composed(
         "search a.example\ndomain c.example x.example\n"
     )
 
 
 def test_without_either_the_hosts_own_domain_stays() -> None:
-    assert "search appswitch _end1.appswitch _end2.appswitch example.com" in composed("", "h1.example.com")
+    assert "search appswitch end1.localhost.appswitch end2.localhost.appswitch example.com" in composed(
+        "", "h1.example.com"
+    )
     assert "search appswitch" in composed("", "h1")
 
 
