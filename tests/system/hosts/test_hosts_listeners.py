@@ -332,11 +332,23 @@ RESTRICTIONS = {
     ),
     "a device other than lo": "l.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'as0')",
 }
+NEEDS_ROOT = pytest.mark.not_in("user", reason="newer kernels let only root attach a filter to a TCP socket")
 
 
 @pytest.mark.security
-@pytest.mark.parametrize("is_late", [False, True], ids=["before_listen", "after_listen"])
-@pytest.mark.parametrize("restriction", RESTRICTIONS)
+@pytest.mark.parametrize(
+    ("restriction", "is_late"),
+    [
+        pytest.param(
+            restriction,
+            is_late,
+            id=f"{restriction}-{'after' if is_late else 'before'}_listen",
+            marks=[NEEDS_ROOT] if restriction == "a socket filter" and not is_late else [],
+        )
+        for restriction in RESTRICTIONS
+        for is_late in (False, True)
+    ],
+)
 def test_another_restriction_is_warned_of_and_stops_no_server(web, restriction, is_late):
     site = web("same_host", "l.setsockopt(IPPROTO_IP, 21, 0)" if is_late else RESTRICTIONS[restriction])
     if is_late:
