@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import _socket
 import errno
+import fcntl
 import os
 import socket
 import struct
+import termios
 from contextlib import suppress
 from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
@@ -44,6 +46,10 @@ def is_established(sock: _socket.socket) -> bool:
 
 def has_failed(sock: _socket.socket) -> bool:
     return state_of(sock) == TCP_CLOSE
+
+
+def has_unread_data(sock: _socket.socket) -> bool:
+    return any(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))
 
 
 def is_connected(sock: _socket.socket) -> bool:

@@ -105,8 +105,11 @@ class ListenerReactions:
         self.placeholder_escalated = remote.take_over_placeholder
 
     def _hold_if_full(self, worker: Worker, listener: Listener, is_full: bool) -> None:
-        self.arrivals.hold_if_full(listener, is_full)
-        self.published.hold_if_full(worker, listener.row, is_full)
+        """Hold a full listener's clients back, unless `--health-cut` is to close them: it finds only connected ones."""
+        program = worker.programs.get(listener.row.program)
+        should_hold = is_full and not (program is not None and listener.row.port in program.cut_ports)
+        self.arrivals.hold_if_full(listener, should_hold)
+        self.published.hold_if_full(worker, listener.row, should_hold)
 
 
 class WorkerLoop:

@@ -275,6 +275,8 @@ class TrappedProgram:
         self.landlock_warnings: set[str] = set()
         #: The restrictions of its listeners of which its user was warned (`listeners.restrictions`).
         self.unenforced_restrictions: set[str] = set()
+        #: The ports at which `--health-cut` has begun to close its connections (`health.monitor`).
+        self.cut_ports: set[int] = set()
         self.hostname_ports = HostnamePorts(number, identity.vip)
         self.failover_clients = FailoverClients()
         #: Whether the supervisor has been told that it has asked for an io_uring in vain.

@@ -6,7 +6,9 @@ import pytest
 
 from support.program import wait_until
 from system.health.pools import await_states, taught
+from system.hosts.by_hand import row_of
 from system.kernel.using import need_hooks
+from system.service.held_ports import is_held
 
 WAITING = (Path(__file__).parent / "src/waiting.py").read_text()
 CHECK = ["--health-interval=0.5", "--health-failures=1", "--health-successes=1"]
@@ -63,3 +65,23 @@ def test_no_client_keeps_waiting(pair, actor_on, request, check, server_options,
     wait_until(lambda: count_recoveries(pair[0]) > recoveries, pair[0].describe)
     if server_options != KERNEL:
         assert sick("get(own)") == "a"
+
+
+@SLOW
+@pytest.mark.not_in("restart", reason="its set-up uses a real port, which a restart changes")
+def test_no_client_stays_held_back_by_a_full_queue(pair, actor_on):
+    options = ["--health=tcp", *CHECK, "--health-cut=0"]
+    sick, client = actor_on(pair[0], "crowded", options=options), actor_on(pair[1])
+    sick(WAITING)
+    sick("server = HangingServer(listen(80, backlog=1))")
+    client(WAITING)
+    await_states(pair[1], "crowded", "up")
+    sick("server.hang(); own = [begin_call('127.0.0.1', 80) for _ in range(2)]")  # no cut makes room
+    port = row_of(pair[0], "crowded").real[1]
+    workers = [each["pid"] for each in pair[0].ask("status")["processes"] if each["role"].startswith("worker")]
+    wait_until(lambda: any(is_held(pid, port) for pid in workers), pair[0].describe)
+    client("waiting = [begin_call('crowded', 80)[0] for _ in range(40)]")
+    assert not any(client("[events(sock, select.POLLOUT, 0) for sock in waiting]"))
+
+    actor_on(pair[1], "crowded")("greet(listen(80), 'b')")
+    assert client("count_open(waiting, TIMEOUT)") == 0

@@ -25,6 +25,7 @@ from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack, show
 from appswitch.model.identity import Identity, check_tags
 from appswitch.model.service import TCP
+from appswitch.peer.tcp import has_unread_data
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.policy.cut_peers import EXITED, ConnectionKey, PeerResolver
 from appswitch.switch.policy.cut_sockets import Address
@@ -182,7 +183,7 @@ class _Sweep:
             return
         self._visited.add(end.cookie)
         # A queued request would still be served after its client has gone.
-        if cut_sockets.is_open(sock) or (queued and cut_sockets.has_unread_data(sock)):
+        if cut_sockets.is_open(sock) or (queued and has_unread_data(sock)):
             allowed, unknown_reason = self._evaluate(end, cut_sockets.real_peer(sock))
             if unknown_reason:
                 # A peer that has only half-closed still has its end, which its own host judges.

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import fcntl
 import glob
 import os
 import select
 import socket
-import termios
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
@@ -88,10 +86,6 @@ def is_open(sock: socket.socket) -> bool:
 
 def peer_has_finished(sock: socket.socket) -> bool:
     return _has_poll_event(sock, select.POLLRDHUP)
-
-
-def has_unread_data(sock: socket.socket) -> bool:
-    return any(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))
 
 
 def _has_poll_event(sock: socket.socket, event: int) -> bool:

@@ -112,6 +112,7 @@ class HealthChecks:
             log.info("%s is healthy again", label)
         if state != UNHEALTHY:
             self._cuts = None
+            self._program.cut_ports.clear()
         elif failure and (delay := self._program.options.health_cut) is not None:
             self._cuts = self._cuts or CutSchedule(time.monotonic() + delay)
             self._cut_if_due(self._cuts)
@@ -120,7 +121,9 @@ class HealthChecks:
         table = self._worker.table
         rows = table.services(self._program.number, TCP)
         ports = {row.port for row in rows if has_alternative(row, table.lookup(row.vip, row.port)[0])}
+        self._program.cut_ports &= ports
         if schedule.take(ports, time.monotonic()):
+            self._program.cut_ports |= ports
             self._supervisor.send(messages.CutUnhealthy(self._program.number, sorted(ports)))
 
     def _schedule_next(self) -> None:

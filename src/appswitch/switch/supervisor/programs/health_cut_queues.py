@@ -83,6 +83,8 @@ class QueueCut:
                         self._empty_unix(stand_ins[row.cookie], row.port)
                     if row.cookie in holders:
                         self._empty(holders[row.cookie], row)
+                if self._found == before:  # the program's connections to itself may keep the queue full
+                    self.close_waiting([self._worker], {row.port})
             if self._found > before:
                 last_found_at = time.monotonic()
                 pause = _MIN_PAUSE
