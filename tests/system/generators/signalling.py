@@ -24,11 +24,15 @@ def workers_of(switch: Switch) -> list[int]:
     return [process["pid"] for process in switch.ask("status")["processes"] if process["role"].startswith("worker")]
 
 
+def pause(pid: int) -> None:
+    os.kill(pid, signal.SIGSTOP)
+    wait_until(lambda: "\nState:\tT" in procfs.read_text(f"/proc/{pid}/status"), lambda: "it does not stop")
+
+
 @contextmanager
 def stopped(pid: int) -> Iterator[None]:
-    os.kill(pid, signal.SIGSTOP)
     try:
-        wait_until(lambda: "\nState:\tT" in procfs.read_text(f"/proc/{pid}/status"), lambda: "it does not stop")
+        pause(pid)
         yield
     finally:
         os.kill(pid, signal.SIGCONT)

@@ -21,6 +21,7 @@ from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.program import wait_until
 from support.released import Versions, use
 from support.switch import Switch
+from system.generators.signalling import pause
 from system.hostile.hanging import HangingFiles, lingering_socket
 from system.service.acting import Actor, start_actor
 
@@ -170,6 +171,7 @@ def test_a_stall_in_a_timer_has_a_culprit(shared: SharedSwitch, hostile: Callabl
     program = switch.run([files.path("handlers")], name="remote", pass_fds=[files.root])
     program.wait_output("ready")
     wait_until(lambda: procfs.blocked_syscall(program.pid), lambda: "its sleep")
+    pause(shared.pid_of("worker-0"))  # its own scan would read the pages in again
     Path(files.path("handlers")).open().close()  # this drops the file's pages
     files.hang()
     shared.kill("worker-0")
