@@ -25,10 +25,12 @@ _MAX_THREADS = 16
 
 
 class _Look(NamedTuple):
-    """The call in which a thread was blocked at a monotonic time."""
+    """The call in which a thread was at a monotonic time, its timeout, and how often the thread had got a processor."""
 
     call: BlockedSyscall
     time: float
+    timeout: float
+    runs: int | None
 
 
 class DeferredInterrupts:
@@ -63,14 +65,22 @@ class DeferredInterrupts:
     def _look(self, tid: int, last: _Look | None) -> None:
         self._watched.pop(tid, None)
         now = self._timers.now()
+        runs = _runs_of(tid)  # first, so that it never counts a run that began after the call was seen
         call = procfs.blocked_syscall(tid)
+        if call is None and last is not None and runs is not None and runs == last.runs:
+            # It was woken, but is still in the call. A stop would turn an expired timeout into a new one.
+            self._watch(tid, last._replace(time=now))
+            return
         if call is not None and (timeout := _timeout_of(tid, call)) < math.inf:
             longest_wait = now - last.time if last is not None and last.call != call else _age_of(tid)
-            if min(longest_wait, timeout) > (tolerance := tolerated_delay(timeout)):
-                self._watched[tid] = self._timers.call_later(tolerance / 2, partial(self._look, tid, _Look(call, now)))
+            if min(longest_wait, timeout) > tolerated_delay(timeout):
+                self._watch(tid, _Look(call, now, timeout, runs))
                 return
         if interrupt(tid):
             self._interrupted.add(tid)
+
+    def _watch(self, tid: int, look: _Look) -> None:
+        self._watched[tid] = self._timers.call_later(tolerated_delay(look.timeout) / 2, partial(self._look, tid, look))
 
 
 def interrupt(tid: int) -> bool:
@@ -100,6 +110,12 @@ def _timeout_of(tid: int, call: BlockedSyscall) -> float:
             timeout = blocking_calls.timeout_of(tid, call.call, call.arguments)
             return math.inf if timeout is None else timeout.deadline - time.monotonic()
     return math.inf
+
+
+def _runs_of(tid: int) -> int | None:
+    """Return how often a thread has got a processor, or None if that is unknown."""
+    times = procfs.run_times(tid)
+    return times.runs if times is not None and times.runs else None
 
 
 def _age_of(tid: int) -> float:
