@@ -99,7 +99,7 @@ def test_a_resolver_that_takes_only_hostnames_searches_past_the_markers(internet
 @pytest.mark.security
 @pytest.mark.parametrize("marker", MARKERS)
 def test_no_program_can_take_a_name_below_a_marker(internet, marker):
-    """It would get everybody's searches for `other`, whoever owns that name."""
+    """Check that `run` refuses such a name, because it would intercept other programs' lookups of `other`."""
     assert "cannot be a name" in internet[0].check(["true"], status=125, options=[f"--name=other.{marker}"]).stderr
 
 

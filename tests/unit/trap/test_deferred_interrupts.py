@@ -12,7 +12,7 @@ TID = 1
 
 @pytest.fixture
 def watched(monkeypatch):
-    """A thread in a call with a timeout of a second. `look` runs the next timer, and returns whether it is stopped."""
+    """Return a fake thread in a timed call. Its `look` runs the next timer, and returns whether it was stopped."""
     thread = SimpleNamespace(call=BlockedSyscall(0, (), waits=1), runs=5)
     due, stopped = [], []
     monkeypatch.setattr(interrupts.procfs, "blocked_syscall", lambda _: thread.call)
