@@ -168,10 +168,13 @@ def test_a_stall_in_a_timer_has_a_culprit(shared: SharedSwitch, hostile: Callabl
     """A new worker scans each program from a timer, and reads the memory that this one's executable backs."""
     files, switch = shared.files, shared.switch
     shutil.copy(hostile("handlers"), files.folder / "handlers")
-    program = switch.run([files.path("handlers")], name="remote", pass_fds=[files.root])
+    program = switch.run([files.path("handlers")], name="remote", pass_fds=[files.root], stdin=subprocess.PIPE)
+    program.wait_output("started")
+    # If this worker found the handlers, the tracer's answer could reach the new one, and spare it the reading.
+    pause(shared.pid_of("worker-0"))
+    os.write(program.stdin.fileno(), b"\n")
     program.wait_output("ready")
     wait_until(lambda: procfs.blocked_syscall(program.pid), lambda: "its sleep")
-    pause(shared.pid_of("worker-0"))  # its own scan would read the pages in again
     Path(files.path("handlers")).open().close()  # this drops the file's pages
     files.hang()
     shared.kill("worker-0")
