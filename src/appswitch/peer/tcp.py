@@ -52,6 +52,11 @@ def has_unread_data(sock: _socket.socket) -> bool:
     return any(fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))
 
 
+def is_reset_and_empty(sock: _socket.socket) -> bool:
+    """Return whether a connection has been reset, and has left nothing for a server to read."""
+    return has_failed(sock) and not has_unread_data(sock)
+
+
 def is_connected(sock: _socket.socket) -> bool:
     """Return False while the connect is in progress. Raises the socket's error if it has failed."""
     state = state_of(sock)

@@ -131,7 +131,7 @@ class WorkerLoop:
         self._worker.listen_delays += [extension.delay_listen for extension in self._extensions]
         self._worker.listener_checks += [extension.is_program_listener for extension in self._extensions]
         self._monitor = HealthMonitor(self._worker, supervisor)
-        self._queue_export = QueueExport(self._worker, self._monitor.cancel_check)
+        self._queue_export = QueueExport(self._worker, self._monitor.cancel_check, self._published.held)
         self._handler_search = HandlerSearch(self._worker, supervisor)
         self._idle = IdleReport(self._worker, supervisor)
         self._recovery = Recovery(self._worker, supervisor, reactions.arrivals, self._published, self._extensions)

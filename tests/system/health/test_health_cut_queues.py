@@ -1,11 +1,16 @@
 """`--health-cut` also closes the connections that a hung server has not accepted, wherever they wait."""
 
+import errno
+import select
+import socket
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 from system.health.pools import await_states, taught
+from system.health.src.waiting import count_open
 from system.hosts.by_hand import row_of
 from system.kernel.using import need_hooks
 from system.service.held_ports import is_held
@@ -18,6 +23,20 @@ SLOW, EXTENDED = pytest.mark.slow, pytest.mark.extended
 
 def count_recoveries(host):
     return (host.run_dir / "switch.log").read_text().count("is healthy again")
+
+
+def start_short_queue(actor_on, host, name, *options):
+    server = actor_on(host, name, options=["--health=tcp", *CHECK, "--health-cut=0", *options])
+    server(WAITING)
+    server("server = HangingServer(listen(80, backlog=1))")
+    return server
+
+
+def hang_until_held(server, host, port):
+    """Let a hanging server fill its own queue, in which no cut makes room, and wait until a real port is held."""
+    server("server.hang(); own = [begin_call('127.0.0.1', 80) for _ in range(2)]")
+    workers = [each["pid"] for each in host.ask("status")["processes"] if each["role"].startswith("worker")]
+    wait_until(lambda: any(is_held(pid, port) for pid in workers), host.describe)
 
 
 @pytest.mark.parametrize(
@@ -70,18 +89,28 @@ def test_no_client_keeps_waiting(pair, actor_on, request, check, server_options,
 @SLOW
 @pytest.mark.not_in("restart", reason="its set-up uses a real port, which a restart changes")
 def test_no_client_stays_held_back_by_a_full_queue(pair, actor_on):
-    options = ["--health=tcp", *CHECK, "--health-cut=0"]
-    sick, client = actor_on(pair[0], "crowded", options=options), actor_on(pair[1])
-    sick(WAITING)
-    sick("server = HangingServer(listen(80, backlog=1))")
+    sick, client = start_short_queue(actor_on, pair[0], "crowded"), actor_on(pair[1])
     client(WAITING)
     await_states(pair[1], "crowded", "up")
-    sick("server.hang(); own = [begin_call('127.0.0.1', 80) for _ in range(2)]")  # no cut makes room
-    port = row_of(pair[0], "crowded").real[1]
-    workers = [each["pid"] for each in pair[0].ask("status")["processes"] if each["role"].startswith("worker")]
-    wait_until(lambda: any(is_held(pid, port) for pid in workers), pair[0].describe)
+    hang_until_held(sick, pair[0], row_of(pair[0], "crowded").real[1])
     client("waiting = [begin_call('crowded', 80)[0] for _ in range(40)]")
     assert not any(client("[events(sock, select.POLLOUT, 0) for sock in waiting]"))
 
     actor_on(pair[1], "crowded")("greet(listen(80), 'b')")
     assert client("count_open(waiting, TIMEOUT)") == 0
+
+
+@SLOW
+def test_no_client_stays_held_back_at_a_published_port(pair, actor_on):
+    sick = start_short_queue(actor_on, pair[0], "published", "--expose=8080:80")
+    await_states(pair[0], "published", "up")
+    hang_until_held(sick, pair[0], 8080)
+    with ExitStack() as stack:
+        waiting = [stack.enter_context(pair[1].namespace.call(socket.socket)) for _ in range(20)]
+        for sock in waiting:
+            sock.setblocking(False)
+            assert sock.connect_ex((pair[0].ipv4, 8080)) == errno.EINPROGRESS
+        assert select.select([], waiting, [], 0) == ([], [], [])
+
+        actor_on(pair[1], "published")("greet(listen(80), 'b')")
+        assert count_open(waiting, DEADLINE) == 0

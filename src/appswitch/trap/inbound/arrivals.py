@@ -48,7 +48,7 @@ from appswitch.peer import handoff, singleton_mark
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
-from appswitch.peer.tcp import has_failed, has_unread_data, reset, socket_of
+from appswitch.peer.tcp import is_reset_and_empty, reset, socket_of
 from appswitch.table.connections.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory
 from appswitch.trap.calls import accept
@@ -203,7 +203,7 @@ class Arrivals:
 
         def retry() -> None:
             try:
-                if has_failed(sock) and not has_unread_data(sock):  # after a cut, it must not keep the port stopped
+                if is_reset_and_empty(sock):  # after a cut, it must not keep the port stopped
                     sock.close()
                 else:
                     self.deliver(worker, listener, sock, addresses, header)

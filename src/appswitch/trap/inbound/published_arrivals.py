@@ -39,7 +39,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.listening import BACKLOG
-from appswitch.peer.tcp import reset, reset_on_close, socket_of
+from appswitch.peer.tcp import is_reset_and_empty, reset, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.inbound.ingress_delivery import deliver
@@ -284,7 +284,9 @@ class PublishedPorts:
         if published.held is not None:
             held = published.held
             published.held = None
-            if not self._admit(worker, published, held):
+            if is_reset_and_empty(held[0]):  # after a cut, it must not keep the port stopped
+                held[0].close()
+            elif not self._admit(worker, published, held):
                 return
         self._update_listening(worker, published)
 

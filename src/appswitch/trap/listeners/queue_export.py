@@ -11,13 +11,14 @@ import os
 import select
 import socket
 import struct
-from collections.abc import Callable, Generator, Iterator
+from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import ExitStack, closing, suppress
 from itertools import islice
 
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import view
+from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.calls import accept
@@ -74,12 +75,19 @@ class QueueExport:
     """The worker's side. It never blocks. On any failure it closes the connection, which the other side reports.
 
     `cancel_check` gets the program and the addresses of each dequeued connection. It returns whether that was a health
-    check's, which must not mistake this for the program's accept().
+    check's, which must not mistake this for the program's accept(). `held_at_ports` returns the connections that wait
+    at published ports.
     """
 
-    def __init__(self, worker: Worker, cancel_check: Callable[[int, ConnectionAddresses], bool]) -> None:
+    def __init__(
+        self,
+        worker: Worker,
+        cancel_check: Callable[[int, ConnectionAddresses], bool],
+        held_at_ports: Callable[[], Iterable[tuple[int, Service, ConnectionAddresses]]],
+    ) -> None:
         self._worker = worker
         self._cancel_check = cancel_check
+        self._held_at_ports = held_at_ports
         self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         path = f"state/{socket_name(worker.settings.index)}"
         with suppress(FileNotFoundError):
@@ -121,6 +129,8 @@ class QueueExport:
     def _held(self) -> Generator[Queued, None, None]:
         """Yield the connections that wait in this worker, for queue space or for their clients' data."""
         for fd, (row, addresses) in self._worker.backlog_waiters.held.items():
+            yield fd, row.program, addresses
+        for fd, row, addresses in self._held_at_ports():
             yield fd, row.program, addresses
         for fd, deferred in self._worker.deferred.items():
             yield fd, deferred.row.program, deferred.addresses
