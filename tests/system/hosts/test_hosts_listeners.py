@@ -313,12 +313,11 @@ def test_a_listener_that_is_bound_to_lo_is_on_loopback(web, way):
 
 
 @pytest.mark.security
-def test_a_dual_listener_on_lo_has_both_loopbacks_also_after_an_upgrade(lab, actor_on):
+def test_a_dual_listener_on_lo_has_both_loopbacks_after_an_upgrade_and_a_restart(lab, actor_on):
     server, sibling, other = actor_on(lab[0], "dual"), actor_on(lab[0], "dual"), actor_on(lab[0])
     server(f"l = socket(AF_INET6); {BIND_TO_LO}; l.bind(('::', 80)); l.listen(); greet(l, 'hello')")
-    for is_upgraded in (False, True):
-        if is_upgraded:
-            lab[0].control("up", "--upgrade", status=0)
+    for change in (lambda: None, lambda: lab[0].control("up", "--upgrade", status=0), lab[0].restart):
+        change()
         assert sibling("[outcome(host, 80) for host in ('127.0.0.1', '::1')]") == ["hello"] * 2
         assert other("outcome('dual', 80)") == "ECONNREFUSED"
         assert server("l.getsockname()[0]") == "::"

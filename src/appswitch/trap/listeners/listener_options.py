@@ -28,7 +28,7 @@ from appswitch.model.serving.listener_option_table import BY_KEY, PASSED, UNTRAP
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import Options
 from appswitch.trap.program import read_options
-from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
+from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options, name_of
 
 
 def _one_tick() -> bytes:
@@ -161,8 +161,11 @@ def recover(listener: Listener) -> None:
         listener.holder = listener.holder if listener.holder[0] else holder
         options, listener.inherited = dict(items), list(inherited)
     else:
-        options = _changed_options(view(listener.native), listener.family)
-        listener.inherited = take_inherited(view(listener.native), options)
+        native = view(listener.native)
+        options = _changed_options(native, listener.family)
+        listener.inherited = take_inherited(native, options)
+        if native.getsockopt(SOL_SOCKET, sockopt.SO_BINDTOIFINDEX):  # with `lo`, the row has the loopback address
+            listener.name = name_of(native)[0], listener.name[1]
     listener.options = options | listener.options  # a successor may have set some before the listener became its own
     publish(listener)
 
