@@ -363,6 +363,18 @@ def test_a_wait_in_the_background_survives_a_crash_and_then_meets_a_fault(host, 
     assert (client("sorted(map(finish, socks))"), clear(host)) == ([REFUSED, "ok"], [1])
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_blocking", [True, False])
+def test_a_connect_that_a_signal_restarts_is_one_hit(host, db, program_on, is_blocking):
+    client = program_on(host, "ticking", "--restart-calls=always")
+    client("import signal; DB = gethostbyname('db'); signal.signal(signal.SIGALRM, lambda *_: None)")
+    add(host, "db:81")
+    client("signal.setitimer(signal.ITIMER_REAL, 0.002, 0.002)")
+    once = "attempt(DB, 81)" if is_blocking else "finish(begin_call(DB, 81)[0])"
+    assert client(f"list({{{once} for _ in range(300)}})") == [REFUSED]
+    assert clear(host) == [300]
+
+
 @pytest.mark.extended
 def test_faults_and_hanging_connects_survive_crashes_and_an_upgrade(host, web, public):
     add(host, "db:80", "hang", first=2)

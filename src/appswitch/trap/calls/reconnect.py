@@ -32,6 +32,7 @@ def answer(attempt: Attempt, *, is_connect: bool) -> bool:
     end = attempt.previous_end
     lost_result = program.interruptions.take_connect(call)
     was_started = attempt.cookie in program.refused if end is None else not end.closed
+    was_started = was_started or program.interruptions.faulted.get(call.tid) == attempt.cookie
     if is_connect and end is not None and lost_result != errno.EINTR and full_queue.wait_again(attempt, end):
         return True
     if lost_result is not None and is_connect and was_started:

@@ -49,11 +49,13 @@ class TakenError(NamedTuple):
 class Interruptions:
     """The results that a program's threads may ask for again. The dictionaries are keyed by thread."""
 
-    __slots__ = ("_period", "connects", "errors", "expected_until", "on_addresses", "repeated", "restarts")
+    __slots__ = ("_period", "connects", "errors", "expected_until", "faulted", "on_addresses", "repeated", "restarts")
 
     def __init__(self) -> None:
         self.connects = BoundedDict[int, LostConnect](MAX_THREADS)
         self.errors = BoundedDict[int, TakenError](MAX_THREADS)
+        #: The cookie of the last socket whose connect() an injected fault has refused.
+        self.faulted = BoundedDict[int, int](MAX_THREADS)
         #: The number and the socket's cookie of the last call that `calls.restarts` took for a restart.
         self.repeated = BoundedDict[int, tuple[int, int]](MAX_THREADS)
         #: The id of the last call that a signal tracer has announced as a restart.
@@ -73,6 +75,11 @@ class Interruptions:
     def on_interrupting_connect(self, call: Call) -> None:
         """Record that a connect() is answered with EINTR. If the thread missed that, its restart would wait forever."""
         self.connects[call.tid] = LostConnect(call.a0, errno.EINTR, is_certain=False)
+
+    def on_injected_refusal(self, call: Call, cookie: int) -> None:
+        """Record that a fault refuses a connect(). If the thread missed that, its restart would be another hit."""
+        self.faulted[call.tid] = cookie
+        self.connects[call.tid] = LostConnect(call.a0, errno.ECONNREFUSED, is_certain=False)
 
     def expect_more(self) -> None:
         """Record that a signal has just interrupted some call."""
