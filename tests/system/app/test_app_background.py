@@ -57,6 +57,7 @@ def test_links_lead_to_the_same_copy_as_in_a_browser(folder_on, own_host):
     assert "front at this port is not running" in error
 
 
+@pytest.mark.not_in("restart", reason="its set-up starts a server that is about to be stopped")
 def test_a_daemon_is_not_ended_without_a_word(folder_on, own_host):
     text = """
         db: setsid -f SERVE 5432; until grep -q listening $EVENTS; do sleep 0.05; done

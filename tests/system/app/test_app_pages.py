@@ -113,6 +113,7 @@ def test_the_rest_of_a_head_is_awaited_only_where_it_matters(new_laptop):
     laptop = new_laptop(modes.MODES[1])
     laptop.host.up("--workers", "1")
     laptop.folder("shop", SHOP).app("up", "-d")
+    assert ask(laptop) == "shop"
     started = time.monotonic()
     assert laptop.say(9001, START) == f"shop {START.decode()}"
     assert "close" not in laptop.say(9001, START + b"Sec-Fetch-Site: cross-site\r\n\r\n")
@@ -154,6 +155,7 @@ def test_the_rest_of_a_head_is_awaited_only_where_it_matters(new_laptop):
     assert paused.recv(100) == b"shop " + START
 
 
+@pytest.mark.not_in("restart", reason="it starts a new switch itself, which learns the copies from the next `app up`")
 def test_a_page_never_reaches_another_copy_of_its_application(new_laptop, hosts):
     laptop = new_laptop(modes.MODES[1])
     host = laptop.host

@@ -246,6 +246,7 @@ def test_nginx_uses_its_backup_and_the_frozen_server_gets_no_request(edge, serve
 
 
 @pytest.mark.security
+@pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
 def test_a_new_policy_applies_to_a_held_client(edge, server, actor_on):
     full, client = server(edge.a, "ruled"), actor_on(edge.a, "guest")
     full(FILL)

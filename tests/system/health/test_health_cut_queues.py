@@ -101,6 +101,7 @@ def test_no_client_stays_held_back_by_a_full_queue(pair, actor_on):
 
 
 @SLOW
+@pytest.mark.not_in("restart", reason="its set-up makes a server unhealthy, which the setting awaits as healthy")
 def test_no_client_stays_held_back_at_a_published_port(pair, actor_on):
     sick = start_short_queue(actor_on, pair[0], "published", "--expose=8080:80")
     await_states(pair[0], "published", "up")
