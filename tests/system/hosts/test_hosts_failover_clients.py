@@ -70,7 +70,9 @@ class Lab:
         row = remote_row(VIP, port, (address, SILENT_PORT if first == "silent" else 1))
         if first == "working":
             [row] = [row for row in rows_of(self.far) if row.port == port]
-        self._rows.append(dataclasses.replace(row, host=FIRST_HOST, listener="", cookie=0, since=0.0))
+        # The weight keeps it first if a signal restarts a connect, which then takes another turn of the round-robin.
+        weight = row.weight if first == "working" else 100
+        self._rows.append(dataclasses.replace(row, host=FIRST_HOST, listener="", cookie=0, since=0.0, weight=weight))
         put(self.near, FIRST_HOST, self._rows)
         return port
 
