@@ -375,7 +375,9 @@ class Bench:
         self._switch.setblocking(False)
         self._line = line
         settings = WorkerSettings(self.run_dir, 0, 1)
-        self.worker = Worker(SupervisorLink(line), settings, ListenerReactions())
+        link = SupervisorLink(line)
+        self.worker = Worker(link, settings, ListenerReactions())
+        self.worker.splices = link  # on a busy machine, a connect's handover times out
         self._awake = os.eventfd(1, os.EFD_CLOEXEC)  # always something to tell: `wait` never does
         self.worker.events.watch(self._awake, lambda _: None)
         self._ids = 0
