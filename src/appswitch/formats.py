@@ -73,6 +73,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     a listener's own address 0.9.0   trap/listeners/listener_options.py
     deferred connections     0.9.0   trap/recovery/handover.py
     marks of singletons      0.8.0   peer/singleton_mark.py
+    their inode numbers      0.9.0   peer/singleton_mark.py
     links to gates           0.7.0   features/kernel/worker/gate_links.py
     BPF maps                 0.3.0   features/kernel/layout.py
 
