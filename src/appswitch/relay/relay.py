@@ -241,6 +241,7 @@ class Relay:
             self._loop.call_later(_LINGER_INTERVAL, partial(self._retire, ended, deadline))
             return
         self._detach(ended)
+        self._udp.withdraw_ports(ended)  # a scan may have written rows after the supervisor deleted them
         with nonblocking.interrupted():
             self._udp.outcomes.reports.close(ended.id)
         self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))

@@ -5,14 +5,19 @@ import signal
 import time
 from collections import Counter
 from collections.abc import Callable
+from contextlib import closing
 
 import pytest
 
+from appswitch.control.paths import RunDir
+from appswitch.model.service import UDP
+from appswitch.table.store import Table
 from support.program import wait_until
 from support.switch import Row, Switch
+from system.generators.signalling import stopped
 from system.ping.using import PINGING
 from system.service.acting import Actor
-from system.service.loads import status
+from system.service.loads import roles, status
 from system.service.udp import HELP
 
 Start = Callable[..., Actor]
@@ -215,6 +220,19 @@ def test_bound_ports_are_services(shared: Switch, udp_actor: Start) -> None:
     assert any(line.split()[:4:3] == ["udp-listed", "udp"] for line in text.splitlines())
     server.close()
     wait_until(lambda: not rows(), lambda: "no row")
+
+
+@pytest.mark.slow
+def test_a_row_that_the_relay_writes_late_ends_with_its_program(shared: Switch, udp_actor: Start) -> None:
+    server = udp_actor("udp-late")
+    server("s = udp(4000)")
+    [listed] = shared.wait_service("udp-late")
+    with closing(Table(RunDir(str(shared.run_dir)).table)) as table, stopped(roles(shared)["relay"]):
+        [row] = table.services(listed["program"], UDP)
+        server.close()
+        wait_until(lambda: not table.program(row.program), lambda: "the end of the program")
+        table.put_service(row)  # as the relay does if it has listed the sockets just before that
+    wait_until(lambda: not shared.services("udp-late"), lambda: "no row")
 
 
 @pytest.mark.slow

@@ -96,7 +96,7 @@ class BoundPorts:
             self._scan(program)
 
     def detach(self, program: RelayProgram) -> None:
-        """Stop tracking a program that has ended, before its sockets are closed. The supervisor deletes its rows."""
+        """Stop tracking a program that has ended, before its sockets are closed. Its rows stay."""
         if program in self._tracked:
             self._tracked.remove(program)
             self._loop.cancel(self._scan_timers.pop(program, 0))

@@ -361,7 +361,7 @@ class UdpStack:
         self._update_health(program)
 
     def withdraw_ports(self, program: RelayProgram) -> None:
-        """Delete the rows of a program whose namespace is served as another, which lists the same ports."""
+        """Delete the rows of a program that has ended, or whose namespace is served as another."""
         if rows := self._table.services(program.id, UDP):
             with suppress(OSError):  # the disk is full; they are deleted with the program
                 self._table.delete_services(rows)
