@@ -119,7 +119,8 @@ def test_strict_allows_only_needs_and_never_more_than_the_policy(folder, roots_h
     up = shop.start("up", "-d")
     wait_until(lambda: shop.ps().get("api", {}).get("detail") == "for postbox to listen", lambda: f"{shop.ps()}")
     postbox.app("up", "-d")
-    assert up.wait() == 0, up
+    exit_code = up.wait()  # the setting `restart` acts at the first assertion, and must not interrupt this command
+    assert exit_code == 0, up
     allowed = {"80>81": "tiers/api#1", "81>82": "tiers/db#1", "81>pay:80": "pay.tiers/pay/api#1"}
     allowed |= {"81>mail:25": "postbox/smtp#1", "pay:80>82": "pay.tiers/pay/db#1"}
     denied = ["80>82", "82>81", "80>pay:80", "80>mail:25", "pay:80>tiers:82", "pay:80>postbox:25"]
