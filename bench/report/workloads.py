@@ -58,9 +58,9 @@ WORKLOADS = {
 
 
 def is_measured(workload: str, network: str) -> bool:
-    """Return whether the page has a figure for this pair."""
+    """Return whether the page has a figure for this pair. The streams, which are not in `WORKLOADS`, use Unix too."""
     if network == UNIX:
-        return workload in OVER_UNIX
+        return workload in OVER_UNIX or workload not in WORKLOADS
     return workload in BY_NAME if network in (CACHED, CACHED_KERNEL) else (workload, network) not in REFUSED
 
 

@@ -8,7 +8,7 @@ from bench.harness import page
 from bench.harness.lab import FULL
 from bench.harness.record import Run
 from bench.harness.sections import OWN_MACHINE, SHARED_MACHINE, section_of, with_section
-from bench.report import sandbox, secure
+from bench.report import sandbox, secure, streams, workloads
 
 from external.compat import report as compat
 
@@ -73,3 +73,8 @@ def test_a_section_describes_its_machine_only_if_the_page_has_another() -> None:
     mixed = with_section(page_of("abacus"), section("B", "slide rule"))
     assert mixed == f"{page_of('abacus')}\n{OWN_MACHINE}slide rule.\n"
     assert with_section(mixed, section("A", "slide rule")) == page_of("slide rule")
+
+
+def test_the_streams_are_measured_on_each_network_of_their_table() -> None:
+    pairs = [(size, network) for size in streams.SIZES for network in streams.NETWORKS]
+    assert [pair for pair in pairs if not workloads.is_measured(*pair)] == []
