@@ -12,9 +12,11 @@ import socket
 import time
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
+from functools import partial
 from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET, TCP_KEEPIDLE
 from typing import NamedTuple
 
+from appswitch.linux.process import child
 from appswitch.linux.sockets import held_sockets
 
 #: The least value of TCP_KEEPIDLE. A connection that has been idle for that many seconds is probed at once.
@@ -31,13 +33,25 @@ class _Keepalive(NamedTuple):
 
 
 def probe_all(inodes: Collection[int]) -> None:
-    """Probe the sockets with these inodes, and restore their options. This blocks."""
+    """Probe the sockets with these inodes, and restore their options. This blocks, and may raise OSError.
+
+    A child does the work, so that the options are restored even if the caller is killed, as a router is at an upgrade.
+    """
+    if not inodes:
+        return
+    try:
+        child.run("the probe of idle connections", partial(_probe_and_restore, inodes), keep=())
+    except child.ChildFailed as failure:
+        failure.print()
+
+
+def _probe_and_restore(inodes: Collection[int]) -> child.ChildResult:
     saved: dict[int, _Keepalive] = {}
 
     def start(inode: int, fd: int) -> None:
         with _socket_at(fd) as sock:
-            if _may_probe(sock):
-                before = _keepalive(sock)
+            before = _keepalive(sock)
+            if before != (1, MIN_IDLE) and _may_probe(sock):  # those may be the values of a probe that is under way
                 sock.setsockopt(IPPROTO_TCP, TCP_KEEPIDLE, MIN_IDLE)
                 saved[inode] = before
                 sock.setsockopt(SOL_SOCKET, SO_KEEPALIVE, 1)
@@ -58,6 +72,7 @@ def probe_all(inodes: Collection[int]) -> None:
             if remaining:
                 time.sleep(_TIMER_DELAY)
                 remaining = held_sockets.for_each(remaining, restore)
+    return child.ChildResult()
 
 
 def _keepalive(sock: _socket.socket) -> _Keepalive:

@@ -1,0 +1,27 @@
+"""A probe leaves a socket's keepalive as it was."""
+
+import multiprocessing
+import os
+import socket
+
+from appswitch.linux.sockets import tcp_probe
+from support.program import wait_until
+
+
+def test_the_options_are_restored_although_the_caller_is_killed(monkeypatch):
+    monkeypatch.setattr(tcp_probe, "_TIMER_DELAY", 2.0)
+    with socket.create_server(("127.0.0.1", 0)) as listener, socket.create_connection(listener.getsockname()) as sock:
+
+        def keepalive():
+            is_on = sock.getsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+            return is_on, sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE)
+
+        before, inode = keepalive(), os.fstat(sock.fileno()).st_ino
+        caller = multiprocessing.get_context("fork").Process(target=tcp_probe.probe_all, args=([inode],))
+        caller.start()
+        try:
+            wait_until(lambda: keepalive() == (1, tcp_probe.MIN_IDLE), lambda: "the probe")
+        finally:
+            caller.kill()
+            caller.join()
+        wait_until(lambda: keepalive() == before, lambda: "the former options")
