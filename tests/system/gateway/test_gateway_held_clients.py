@@ -257,23 +257,6 @@ def test_a_new_policy_applies_to_a_held_client(edge, server, actor_on):
     assert not full("events(l, select.POLLIN, 0)")
 
 
-@pytest.mark.security
-@pytest.mark.not_in("restart", reason="it observes the worker that `down` ends")
-def test_a_cut_resets_the_client_that_a_published_port_holds(edge, server, outsider):
-    server(edge.a, "cut", "--expose=8010:80")
-    worker = edge.a.role("worker-0")
-    with stopped(worker):  # two of these clients fit into the server's queue, and the worker keeps the third
-        clients = [outsider(edge.a.namespace, ("127.0.0.1", 8010)) for _ in range(3)]
-        assert all(is_connected(sock, DEADLINE) for sock in clients)
-    await_hold(worker, 8010)
-    done = apply(edge.a, "default = 'allow'\n" + rule("deny", "outside = true", "name = 'cut'"), "--cut")
-    assert "3 TCP connections cut here" in done.stdout
-    for sock in clients:
-        sock.settimeout(DEADLINE)
-        with pytest.raises(ConnectionResetError):
-            sock.recv(1)
-
-
 @pytest.mark.extended
 def test_beyond_the_limit_a_connect_succeeds_and_its_connection_waits(edge, server, actor_on):
     full, client = server(edge.a, "crowded"), actor_on(edge.a)

@@ -15,13 +15,15 @@ from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.verdict import Access, Policy
 from appswitch.switch.policy.cut_verdict import PeerCandidate, outcomes
 from appswitch.table import changes
+from support.constants import environment_with
 from support.policies import DENIED, apply, owner, rule
 from support.ports import quiet_ports
 from support.program import DEADLINE, wait_until
 from support.released import Versions, use
-from system.generators.signalling import stopped
+from system.generators.signalling import stopped, workers_of
 from system.kernel.using import KERNEL, need_hooks
 from system.policy.fixtures import DENY, OWN, ROOT, only
+from system.service.held_ports import await_hold
 
 pytestmark = pytest.mark.slow
 
@@ -75,6 +77,25 @@ def test_forbidden_requests_in_a_queue_are_never_served(switch, actor_on, worker
 
     good(f"s = socket(1, 5); s.connect('{switch.run_dir}/state/queues-0')")
     assert good("outcome_of(lambda: s.send(bytes(4)) and s.recv(99).hex())") in ("", "EPIPE", "ECONNRESET")
+
+
+@only(ROOT)
+@pytest.mark.not_in("restart", reason="it observes the worker that `down` ends")
+def test_a_cut_resets_the_client_that_a_published_port_holds(new_switch, actor_on, tmp_path):
+    """The worker never retries here. A retry applies the new policy too, and could reset the client before the cut."""
+    no_retries = {f"peer.backlog_waiters.{name}": 3600.0 for name in ("_FIRST_INTERVAL", "RETRY_INTERVAL")}
+    switch, port = new_switch(), next(quiet_ports())
+    switch.up("--workers", "1", env=environment_with(tmp_path, no_retries))
+    actor_on(switch, "db", options=["--expose", f"127.0.0.1:{port}:80"])("l = listen(80, backlog=1)")
+    (worker,) = workers_of(switch)
+    with ExitStack() as stack:
+        with stopped(worker):  # two of these clients fit into the server's queue, and the worker keeps the third
+            clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port), DEADLINE)) for _ in range(3)]
+        await_hold(worker, port)
+        assert cut(switch, DENY)["cut"] == 3
+        for sock in clients:
+            with pytest.raises(ConnectionResetError):
+                sock.recv(1)
 
 
 @only(OWN)
