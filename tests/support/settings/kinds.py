@@ -189,7 +189,7 @@ class Restart(Setting):
         running = [switch for switch in running if switch.ask("status")["version"] == appswitch.__version__]
         if not any(switch.ask("ps") for switch in running):
             return
-        before = {switch: _listed(switch) for switch in running}
+        before = _without_withdrawn({switch: _listed(switch) for switch in running})
         chosen = [switch for switch in running if switch.ask("ps") or _is_gateway(switch)]
         with ThreadPoolExecutor() as pool:
             list(pool.map(Switch.restart, chosen))
@@ -210,6 +210,20 @@ def _listed(switch: Switch) -> set[tuple]:
     members = {(row["name"], str(row.get("gateway"))) for row in switch.ask("members") if row["state"] == "alive"}
     rows = [row for row in switch.services() if row.get("state") == "up"]
     return members | {(row["host"], row["program"], row["port"], row["protocol"]) for row in rows}
+
+
+def _without_withdrawn(listed: dict[Switch, set[tuple]]) -> dict[Switch, set[tuple]]:
+    """Leave out the services that their own host no longer lists, such as those of the previous test's programs."""
+    own_rows: dict[str, set[tuple]] = {}
+    for switch, rows in listed.items():
+        for member in switch.ask("members"):
+            if member["own"]:
+                own_rows.setdefault(member["name"], set()).update(rows)
+
+    def is_withdrawn(row: tuple) -> bool:
+        return row[-1] in ("tcp", "udp") and row[0] in own_rows and row not in own_rows[row[0]]
+
+    return {switch: {row for row in rows if not is_withdrawn(row)} for switch, rows in listed.items()}
 
 
 def _await_listed(switch: Switch, rows: set[tuple]) -> None:

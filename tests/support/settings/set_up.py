@@ -15,7 +15,7 @@ from types import FrameType
 #: A statement with one of these words takes a baseline, starts traffic or causes a failure, so the checks have begun.
 _CHECKING = re.compile(
     r"\b(assert|before|counters?|status\W\)|role|processes|connect|call|begin_call|send|Load|Traffic|add|kill"
-    r"|begin\(f?\W|cut\(|drop|split|\w*reach|hear|ask\(|talk|outcome|attempt|look_?up)"
+    r"|begin\(f?\W|cut\(|drop|split|\w*reach|hear|ask\(|talk|outcome|attempt|look_?up|real_port\()"
 )
 
 
