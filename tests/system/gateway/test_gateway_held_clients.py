@@ -16,7 +16,7 @@ from support.constants import environment_with
 from support.needs import need
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
-from system.generators.signalling import stopped
+from system.generators.signalling import pause
 from system.hosts.by_hand import row_of
 from system.service.held_ports import await_hold, is_held
 
@@ -216,9 +216,11 @@ def test_the_next_worker_releases_a_port_whose_queue_is_no_longer_full(edge, ser
     full(FILL)
     port, worker = row_of(edge.a, "freed").real[1], edge.a.role("worker-0")
     await_hold(worker, port)
-    with stopped(worker):
+    try:
+        pause(worker)
         with socket.socket(fileno=pidfd.copy_of(full.pid, full("l.fileno()"))) as listener:
             listener.listen(5)
+    finally:
         os.kill(worker, signal.SIGKILL)
     actor_on(edge.g1)("call('freed', 80).close()")
 
