@@ -79,13 +79,13 @@ def test_forbidden_requests_in_a_queue_are_never_served(switch, actor_on, worker
     assert good("outcome_of(lambda: s.send(bytes(4)) and s.recv(99).hex())") in ("", "EPIPE", "ECONNRESET")
 
 
-@only(ROOT)
+@only(ROOT, OWN)
 @pytest.mark.not_in("restart", reason="it observes the worker that `down` ends")
-def test_a_cut_resets_the_client_that_a_published_port_holds(new_switch, actor_on, tmp_path):
+def test_a_cut_resets_the_client_that_a_published_port_holds(new_switch, actor_on):
     """The worker never retries here. A retry applies the new policy too, and could reset the client before the cut."""
     no_retries = {f"peer.backlog_waiters.{name}": 3600.0 for name in ("_FIRST_INTERVAL", "RETRY_INTERVAL")}
     switch, port = new_switch(), next(quiet_ports())
-    switch.up("--workers", "1", env=environment_with(tmp_path, no_retries))
+    switch.up("--workers", "1", env=environment_with(switch.work, no_retries))
     actor_on(switch, "db", options=["--expose", f"127.0.0.1:{port}:80"])("l = listen(80, backlog=1)")
     (worker,) = workers_of(switch)
     with ExitStack() as stack:
