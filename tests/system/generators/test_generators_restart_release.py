@@ -173,7 +173,9 @@ def test_an_ignored_signal_ends_only_a_timed_epoll_wait_of_a_process_with_a_hand
 @pytest.mark.extended
 def test_a_debugger_attaches_to_an_idle_worker_of_gunicorn(shared: GeneratorSwitch) -> None:
     master = shared.run([need("gunicorn"), "wsgiref.simple_server:demo_app"])
-    wait_until(lambda: f"process {master.pid} of program" in shared.cli("logs"), shared.describe)
+    wait_until(lambda: "Booting worker" in master.errors(), lambda: str(master))
+    # The log names only the first traced process of a program, which can be that worker.
+    wait_until(lambda: master.pid in traced_in(shared, master.pid), shared.describe)
     master.send_signal(signal.SIGTTIN)  # one more worker, which is certain to start out traced
     *_, worker = wait_until(lambda: procfs.children(master.pid)[1:], lambda: str(master))
     wait_until(lambda: list(traced_in(shared, master.pid)) == [master.pid], shared.describe)
