@@ -55,13 +55,13 @@ class Signalled:
         self.begin()
         return self.result()
 
-    def signal_before_the_answer(self, call: str) -> str:
+    def signal_before_the_answer(self, call: str, number: int = signal.SIGALRM) -> str:
         """Return the result of a call that gets a signal before the worker has seen it."""
         self.prepare(call)
         with stopped(*workers_of(self._switch)):
             self.begin()
             self.await_blocked()
-            self.interrupt()
+            self.interrupt(number)
         return self.result()
 
     def signal_while_waiting(self, call: str) -> str:
@@ -96,8 +96,8 @@ class Signalled:
     def await_blocked(self) -> None:
         wait_until(lambda: procfs.system_call(self.pid) not in (-1, NR.read, NR.write), lambda: str(self.program))
 
-    def interrupt(self) -> None:
-        os.kill(self.pid, signal.SIGALRM)
+    def interrupt(self, number: int = signal.SIGALRM) -> None:
+        os.kill(self.pid, number)
         wait_until(lambda: not procfs.signal_masks(self.pid).deliverable, lambda: "the signal stays pending")
 
     def result(self) -> str:

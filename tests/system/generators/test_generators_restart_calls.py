@@ -60,6 +60,14 @@ def test_calls_that_wait_stay_interruptible(shared: GeneratorSwitch, python: str
     assert traced.call("send_on_last") in ("ok", "EAGAIN")  # the interrupted connect() continues in the background
 
 
+def test_an_ignored_signal_does_not_give_a_connect_the_eintr_of_an_earlier_one(
+    shared: GeneratorSwitch, python: str
+) -> None:
+    traced = Signalled(shared, python, *ALWAYS, "--transport", "tcp")
+    assert traced.signal_while_waiting("connect_shared_full") == "EINTR"
+    assert traced.signal_before_the_answer("connect_again_timed", signal.SIGCHLD) == "EALREADY"
+
+
 def test_a_connect_stays_interruptible_if_the_tracer_is_slow(shared: GeneratorSwitch, python: str) -> None:
     traced = Signalled(shared, python, *ALWAYS, "--transport", "tcp")
     traced.prepare("connect_full")

@@ -303,6 +303,7 @@ def _is_held_by_fault(connect: Connect, destination: bytes, port: int, stage: Co
     if not fault.holds:
         if isinstance(connect, Attempt):
             connect.program.interruptions.on_injected_refusal(connect.call, connect.cookie)
+            connect.program.failed_calls.follow(connect.call.tid)
         _fail(connect, destination, errno.ECONNREFUSED)
     detached = detach(connect, destination, port)
     again = partial(resume, detached, destination, port)

@@ -30,7 +30,8 @@ _NOT_REPEATED = (errno.ENOENT, errno.ENOBUFS, errno.EFAULT, errno.EBADF, errno.E
 class LostConnect(NamedTuple):
     """The descriptor argument of a connect(), and the errno or 0 that its thread did not receive.
 
-    `is_certain` is False if the answer seemed to arrive. It was then lost only if a tracer announces a restart.
+    `is_certain` is False if the answer seemed to arrive. It was then lost only if a tracer announces the thread's very
+    next call as a restart.
     """
 
     number: int
@@ -80,6 +81,11 @@ class Interruptions:
         """Record that a fault refuses a connect(). If the thread missed that, its restart would be another hit."""
         self.faulted[call.tid] = cookie
         self.connects[call.tid] = LostConnect(call.a0, errno.ECONNREFUSED, is_certain=False)
+
+    def on_answer_received(self, tid: int) -> None:
+        """Forget an uncertain result, because the thread has made a call that is not the restart of its connect()."""
+        if (lost := self.connects.get(tid)) is not None and not lost.is_certain:
+            del self.connects[tid]
 
     def expect_more(self) -> None:
         """Record that a signal has just interrupted some call."""

@@ -56,6 +56,7 @@ def wait(
     _wait(attempt, row, addresses, retry, reroute, interrupt=True)  # it raises if another signal has ended the call
     tracer.on_interrupted(attempt.cookie)
     attempt.program.interruptions.on_interrupting_connect(attempt.call)
+    attempt.program.failed_calls.follow(attempt.call.tid)
 
 
 def _wait(

@@ -47,6 +47,25 @@ def connect(server, flags=0):
     return libc.connect, keep(socket.socket(server.family, socket.SOCK_STREAM | flags)), raw, len(raw)
 
 
+def connect_shared(server):
+    """Prepare a connect() of a socket that a child holds too, so that the switch cannot replace it."""
+    call = connect(server)
+    reader, writer = os.pipe()
+    if not os.fork():
+        os.close(writer)
+        os._exit(len(os.read(reader, 1)))
+    kept.append(call)
+    return call
+
+
+def connect_again(timeout_us):
+    """Prepare the repetition of the call of `connect_shared`, after another trapped call."""
+    _, client, *_ = call = kept[-1]
+    client.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("qq", 0, timeout_us))
+    client.getsockname()
+    return call
+
+
 def accept(server, *, blocking=True, timeout_us=0):
     server.setblocking(blocking)
     if timeout_us:
@@ -71,6 +90,8 @@ CALLS = {
     "accept_unix": lambda: accept(listener(socket.AF_UNIX)),
     "accept_timed": lambda: accept(listener(), timeout_us=300_000),
     "connect_full": lambda: connect(listener(clients=4, backlog=0)),
+    "connect_shared_full": lambda: connect_shared(listener(clients=4, backlog=0)),
+    "connect_again_timed": lambda: connect_again(timeout_us=300_000),
     "connect_unix_full": lambda: connect(listener(socket.AF_UNIX, clients=2, backlog=0)),
     "epoll_wait": lambda: (libc.epoll_wait, select.epoll(), BUFFER, 1, 300),
     "clear_sa_restart": lambda: (libc.siginterrupt, signal.SIGALRM, 1),
