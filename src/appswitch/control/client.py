@@ -224,13 +224,13 @@ def request(run_dir: RunDir, request: ControlRequest) -> wire.Message:
 
 def _capability_status(run_dir: RunDir) -> wire.Message:
     """Return the part of the switch's status that `control.capabilities` reads."""
-    status: wire.Message
     try:
-        status = request(run_dir, GetCapabilities())["result"]  # cheaper than `status`, which forks
+        reply = request(run_dir, GetCapabilities())  # cheaper than `status`, which forks
     except Unsupported:
         from appswitch.control.requests import GetStatus  # only a switch up to 0.2.0 needs it
 
-        status = request(run_dir, GetStatus())["result"]
+        reply = request(run_dir, GetStatus())
+    status: wire.Message = reply["result"]
     return status
 
 

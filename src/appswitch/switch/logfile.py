@@ -93,7 +93,7 @@ class LogHandler(logging.Handler):
         if record.exc_info and vitals.is_shortage(record.exc_info[1]):  # not a bug, so it needs no traceback
             record.msg = f"{record.msg} (no file descriptor was left: raise the limit of open files)"
             record.exc_info = None
-        failure = record.exc_info[0] if record.exc_info else None
+        failure: type | None = record.exc_info[0] if record.exc_info else None
         kind = record.name, record.levelno, record.msg, failure
         try:
             wanted, summaries = self._repeats.admit(kind, record.getMessage(), time.monotonic())

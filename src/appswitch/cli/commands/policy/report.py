@@ -39,7 +39,10 @@ class Inventory:
         self.unanswered: list[str] = reply["unanswered"]
         self._by_id = {number: Party.from_document(party) for number, party in reply["numbers"].items()}
         # Each service is (server, port, protocol, whether only clients with the server's address may connect).
-        self._services = [(Party.from_document(party), *rest) for party, *rest in reply["services"]]
+        self._services = [
+            (Party.from_document(party), port, protocol, own_address_only)
+            for party, port, protocol, own_address_only in reply["services"]
+        ]
         # Switches that do not support owners send none of the following keys.
         self._network = IPv4Network(reply.get("range", DEFAULT_RANGE))
         # `_claims` has a party for each name that a program holds, and `_aliases` for each other name of a container.

@@ -80,8 +80,8 @@ class Sockets:
         def dial(resume: Callable[[object], None]) -> None:
             Dial(self._loop, addresses, port, lambda *result: resume(result)).try_next()
 
-        sock: _socket.socket | None
-        sock, code = await _result_of(dial)
+        outcome: tuple[_socket.socket | None, int] = await _result_of(dial)
+        sock, code = outcome
         if sock is None:
             raise OSError(code, os.strerror(code))
         return sock
