@@ -12,6 +12,9 @@ SHELL := /bin/bash
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
 INSTALLED := $(VENV)/.installed
+# The environment with the distribution's Python. Packages and the image are built there, because another Python would
+# add its own folders and libraries to them. The oldest versions of the libraries also need it.
+SYSTEM_VENV := build/system-python
 
 # Extra arguments for the tools behind the targets: make test PYTEST_ARGS="-k nginx"
 PYTEST_ARGS ?=
@@ -108,6 +111,14 @@ dev: venv $(INSTALLED)-dev
 
 $(INSTALLED)-dev: $(INSTALLED) | venv
 	@tools/venv.sh $(VENV) dev
+	@touch $@
+
+$(SYSTEM_VENV)/.installed: $(INSTALLED) | packages-for-core
+	@tools/venv.sh --system $(SYSTEM_VENV) && tools/venv.sh $(SYSTEM_VENV) dev
+	@touch $@
+
+$(SYSTEM_VENV)/.installed-kubernetes: $(SYSTEM_VENV)/.installed
+	@tools/venv.sh $(SYSTEM_VENV) kubernetes
 	@touch $@
 
 # Targets that need the compiled core install a compiler first, if they have the privileges.
@@ -243,9 +254,9 @@ $(INSTALLED)-kubernetes: $(INSTALLED) | core
 	@touch $@
 
 # Build the DaemonSet's image and manifest into dist/ (IMAGE=NAME:TAG).
-image: core $(INSTALLED)-kubernetes
+image: core $(SYSTEM_VENV)/.installed-kubernetes
 	@left_out="$$(tools/debian-packages.sh patchelf)" && test -z "$$left_out"
-	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image dist "$(IMAGE)"
+	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m packages.image dist "$(IMAGE)"
 
 build/kubernetes/bin/kubelet:
 	@command -v micromamba >/dev/null || { echo "Kubernetes is installed from conda-forge, which needs micromamba:" \
@@ -253,10 +264,10 @@ build/kubernetes/bin/kubelet:
 	@micromamba create --yes --quiet --prefix "$$PWD/build/kubernetes" --override-channels --channel conda-forge \
 	  kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns
 
-kubernetes-lab: core $(INSTALLED)-kubernetes build/kubernetes/bin/kubelet
+kubernetes-lab: core $(INSTALLED)-kubernetes $(SYSTEM_VENV)/.installed-kubernetes build/kubernetes/bin/kubelet
 	@left_out="$$(tools/debian-packages.sh patchelf containerd runc containernetworking-plugins busybox-static iproute2 \
 	  iptables openssl curl procps debootstrap python3 nginx-light wrk)" && test -z "$$left_out"
-	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image build/image
+	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m packages.image build/image
 
 # Real kubelets in namespaces, with AppSwitch installed by its manifest (as root).
 test-kubernetes: kubernetes-lab
@@ -301,9 +312,9 @@ test-starter: core
 	@$(VENV_PYTHON) -m pytest tests/external/starter/check_starter.py -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # Build a deb, an rpm, a wheel and an sdist into dist/.
-packages: bpf
+packages: bpf $(SYSTEM_VENV)/.installed
 	@tools/debian-packages.sh rpm >/dev/null
-	@PYTHONPATH=tools $(VENV_PYTHON) -m packages "$(RELEASE)"
+	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m packages "$(RELEASE)"
 
 # Try the packages on bare Debian 12 and 13, and under their systemd (as root).
 test-packages: packages
@@ -334,10 +345,9 @@ pythons: core
 	  echo "It works with $$(build/python/bin/python --version)"; \
 	done
 
-# Try the oldest versions of the libraries that pyproject.toml allows.
-oldest: dev
-	@tools/debian-packages.sh gcc libc6-dev python3-dev >/dev/null
-	@tools/oldest.sh $(VENV)
+# Try the oldest versions of the libraries that pyproject.toml allows, with the distribution's Python.
+oldest: $(SYSTEM_VENV)/.installed
+	@tools/oldest.sh $(SYSTEM_VENV)
 
 # Random programs, natively and under the switch (DIFF_EXAMPLES, DIFF_SEED, DIFF_PROGRAM).
 differential: dev

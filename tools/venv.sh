@@ -2,10 +2,12 @@
 # Make the virtual environment named on the command line (or repair it) and install the project into it, editable.
 # With an extra of pyproject.toml after its name, such as "dev" or "docs": only add the tools of that extra.
 # With --made-with PYTHON before its name: exit with 0 only if it was created with that interpreter.
+# With --system before its name: ignore .python-version, and so prefer the distribution's interpreter.
 # With --missing before its name: only print the Debian packages that making it would install.
 #
-# The interpreter is Python 3.11 or later; one that every user may execute is preferred, because programs of ordinary
-# users run under it too and an interpreter in somebody's private home could not be started by them.  PYTHON=… overrides.
+# The interpreter is the version in .python-version, or else any Python 3.11 or later.  One that every user may execute is
+# preferred to both, because programs of ordinary users run under it too and an interpreter in somebody's private home
+# could not be started by them.  PYTHON=… overrides.
 set -euo pipefail
 umask 022
 here=$(dirname "$0")
@@ -51,7 +53,8 @@ if [[ $1 == --made-with ]]; then
   made_with "$(executable "$2")"
   exit
 fi
-only_list=
+only_list= preferred=python$(tr -d '[:space:]' <"$here/../.python-version")
+[[ $1 != --system ]] || { preferred=/usr/bin/python3; shift; }
 [[ $1 != --missing ]] || { only_list=yes; shift; }
 venv=$1 extra=${2:-}
 [[ -z ${PYTHON:-} ]] || PYTHON=$(executable "$PYTHON")
@@ -71,7 +74,8 @@ choose() {
       return
     fi
     private=${private:-$candidate}
-  done < <(printf '%s\n' /usr/bin/python3 /usr/local/bin/python3 /usr/{,local/}bin/python3.{11..19}
+  done < <(type -aP "$preferred" || true
+           printf '%s\n' /usr/bin/python3 /usr/local/bin/python3 /usr/{,local/}bin/python3.{11..19}
            type -aP python3 python3.{11..19} || true)
   [[ -n $private ]] || return 1
   say "Using $private, which other users of this machine cannot run."
@@ -108,7 +112,8 @@ if ! is_usable; then
       { say "$python cannot make virtual environments: install $package, then try again."; exit 1; }
   fi
   say "Making $venv with $python"
-  "$python" -m venv "$venv"
+  # A shim or link, such as pyenv's, can lead through a private home to an interpreter that everybody may run.
+  "$(realpath "$("$python" -c 'import sys; print(sys.executable)')")" -m venv "$venv"
 fi
 if [[ -z $extra ]]; then
   say "Installing AppSwitch into $venv"

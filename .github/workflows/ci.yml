@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 90
     # The tests need root, namespaces and Debian's packages.
     container:
-      image: debian:12
+      image: python:3.15-bookworm
       options: --privileged --init
     strategy:
       fail-fast: false
@@ -27,4 +27,7 @@ jobs:
         with:
           fetch-depth: 0 # the tests run the released versions
           persist-credentials: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       - run: .ci/run ${{ matrix.parts }}

@@ -11,7 +11,14 @@ import pytest
 pytestmark = pytest.mark.tooling
 
 CHECKOUT = Path(__file__).parents[3]
-NEEDED = ("Makefile", "bench/targets.mk", "pyproject.toml", "tools/venv.sh", "tools/debian-packages.sh")
+NEEDED = (
+    ".python-version",
+    "Makefile",
+    "bench/targets.mk",
+    "pyproject.toml",
+    "tools/debian-packages.sh",
+    "tools/venv.sh",
+)
 #: Makes a virtual environment that is a link to itself, and installs nothing; locked versions may be gone.
 INTERPRETER = f"""#!/bin/sh
 case "$*" in
@@ -59,6 +66,15 @@ def test_the_interpreter_is_the_one_that_is_named(checkout: Path) -> None:
     assert "PYTHON=/bin/false is not Python 3.11 or later." in make(checkout, "/bin/false", status=2)
     assert make(checkout, "") == ""
     assert used.resolve() == other, "it is kept"
+
+
+def test_the_version_of_the_project_comes_before_the_distributions(checkout: Path) -> None:
+    one, folder = checkout.parent / "one/python3", checkout.parent / "a folder/bin"
+    folder.mkdir(parents=True)
+    (folder / "python3.99").symlink_to(one)
+    (checkout / ".python-version").write_bytes(b"3.99\r\n")
+    make(checkout, "")
+    assert (checkout / ".venv/bin/python").resolve() == one
 
 
 def test_an_unavailable_locked_version_does_not_stop_the_install(checkout: Path) -> None:
