@@ -13,8 +13,9 @@ from pathlib import Path
 import pytest
 
 from support import modes
+from support.command import python_for_everybody
 from support.hosts import Host
-from support.needs import need
+from support.needs import PATH, need
 from support.offline import host_network
 from support.program import DEADLINE
 from system.api.browser import Browser
@@ -48,10 +49,11 @@ def node_modules(project: Path, name: str) -> Path:
 
 @pytest.fixture(scope="module")
 def laptop(appswitch_command: Callable[[modes.Person], Path]) -> Iterator[Host]:
-    """No switch is up on it at first."""
+    """No switch is up on it at first. Its `python3` is that of the tests, as the examples need a recent one."""
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")
     env = {"NPM_CONFIG_UPDATE_NOTIFIER": "false", "TERM": "xterm-256color"}
+    env["PATH"] = f"/usr/local/bin:{Path(python_for_everybody()).parent}:{PATH}"
     with closing(Host(1, modes.Mode("user-own", USER, USER), appswitch_command, env)) as host:
         yield host
 
