@@ -30,6 +30,25 @@ pytestmark = pytest.mark.same_without_core
 TUNSETIFF, IFF_TUN = 0x400454CA, 1
 
 
+@pytest.fixture(params=["this Python", "a Python without preadv2"])
+def each_python(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> None:
+    if request.param != "this Python":
+        monkeypatch.setattr(nonblocking, "_python_passes_flags", False)
+
+
+@pytest.mark.usefixtures("each_python")
+def test_packets_pass_whole_until_a_blocking_socket_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "set_blocking", lambda *_: None)  # the user wins every race
+    ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with ours, theirs:
+        assert nonblocking.write(ours.fileno(), [b"a", memoryview(b"bc"), bytearray(b"d")]) == 4
+        buffer = bytearray(b"......")
+        assert nonblocking.read_into(theirs.fileno(), memoryview(buffer)[1:]) == 4
+        assert buffer == b".abcd."
+        with pytest.raises(BlockingIOError):
+            list(iter(lambda: nonblocking.write(ours.fileno(), [bytes(1000)]), None))
+
+
 def test_a_read_ends_although_the_flag_is_cleared_at_the_last_moment() -> None:
     with closing_fd(inotify.create()) as instance, nonblocking.interrupted(instance):
         os.set_blocking(instance, True)
@@ -38,6 +57,7 @@ def test_a_read_ends_although_the_flag_is_cleared_at_the_last_moment() -> None:
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root may create a device here")
+@pytest.mark.usefixtures("each_python")
 def test_a_tun_device(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "set_blocking", lambda *_: None)  # the user wins every race
     with closing_fd(os.open("/dev/net/tun", os.O_RDWR)) as tun:

@@ -6,27 +6,37 @@ module is for the calls that have no such flag.
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import signal
+import struct
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+
+from appswitch.linux import libc
+from appswitch.linux.arch import NR
 
 #: The signal that `interrupted` uses. A process that reads its signals with `signal.set_wakeup_fd` must ignore it.
 SIGNAL = signal.SIGALRM
 #: Seconds for which a call within `interrupted` may wait.
 _INTERVAL = 0.01
 _RWF_NOWAIT = 8  # linux/fs.h; for sockets and TUN devices since Linux 6.4
-#: Whether the kernel and the C library have that flag. Without it, the user can still win a race against our call.
+#: Whether the kernel has that flag. Without it, the user can still win a race against our call.
 _has_nowait = True
+#: A Python that was built for an old C library, as conda's and uv's are, cannot pass flags to those calls.
+_python_passes_flags = hasattr(os, "RWF_NOWAIT")
+_IOVEC = struct.Struct("@PN")
 
 
 def read_into(fd: int, buffer: memoryview) -> int:
     """Read from a socket or a TUN device. Raises BlockingIOError if it has nothing."""
     if _has_nowait:
         try:
-            return os.preadv(fd, (buffer,), -1, _RWF_NOWAIT)
-        except (OSError, NotImplementedError) as error:
+            if _python_passes_flags:
+                return os.preadv(fd, (buffer,), -1, _RWF_NOWAIT)
+            return _transfer(NR.preadv2, fd, buffer)
+        except OSError as error:
             if not _lacks_nowait(error):
                 raise
     os.set_blocking(fd, False)
@@ -37,18 +47,26 @@ def write(fd: int, parts: Sequence[bytes | bytearray | memoryview]) -> int:
     """Write one packet to a socket or a TUN device. Raises BlockingIOError if it is full."""
     if _has_nowait:
         try:
-            return os.pwritev(fd, parts, -1, _RWF_NOWAIT)
-        except (OSError, NotImplementedError) as error:
+            if _python_passes_flags:
+                return os.pwritev(fd, parts, -1, _RWF_NOWAIT)
+            return _transfer(NR.pwritev2, fd, bytearray().join(parts))
+        except OSError as error:
             if not _lacks_nowait(error):
                 raise
     os.set_blocking(fd, False)
     return os.writev(fd, parts)
 
 
-def _lacks_nowait(error: Exception) -> bool:
+def _transfer(number: int, fd: int, buffer: bytearray | memoryview) -> int:
+    """Make the system call preadv2 or pwritev2 with RWF_NOWAIT."""
+    start = (ctypes.c_char * 0).from_buffer(buffer)
+    return libc.syscall(number, fd, _IOVEC.pack(ctypes.addressof(start), len(buffer)), 1, -1, 0, _RWF_NOWAIT)
+
+
+def _lacks_nowait(error: OSError) -> bool:
     """Return and remember whether an error means that RWF_NOWAIT is not supported."""
     global _has_nowait
-    _has_nowait = isinstance(error, OSError) and error.errno != errno.EOPNOTSUPP
+    _has_nowait = error.errno != errno.EOPNOTSUPP
     return not _has_nowait
 
 
