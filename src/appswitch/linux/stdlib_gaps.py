@@ -1,28 +1,34 @@
-"""Adds the standard library names that are missing from a Python built for old kernels, such as conda's or uv's."""
+"""Adds the standard library names that are missing from a Python built for old kernels, such as conda's or uv's.
+
+Every command loads this module under such a Python, so it imports neither `ctypes` nor `signal`.
+"""
 
 from __future__ import annotations
 
 import _signal  # type: ignore[import-not-found]  # code that must start quickly uses it in place of `signal`
 import fcntl
 import os
-import signal
-
-from appswitch.linux import libc
-from appswitch.linux.arch import NR
+import sys
 
 _MFD_CLOEXEC = 1
 
 
+def _syscall(name: str, *arguments: int | bytes | None) -> int:
+    from appswitch.linux import arch, libc
+
+    return libc.syscall(arch.NUMBERS[name], *arguments)
+
+
 def _pidfd_open(pid: int, flags: int = 0) -> int:
-    return libc.syscall(NR.pidfd_open, pid, flags)
+    return _syscall("pidfd_open", pid, flags)
 
 
 def _pidfd_send_signal(pidfd: int, number: int, siginfo: None = None, flags: int = 0) -> None:
-    libc.syscall(NR.pidfd_send_signal, pidfd, number, siginfo, flags)
+    _syscall("pidfd_send_signal", pidfd, number, siginfo, flags)
 
 
 def _memfd_create(name: str, flags: int = _MFD_CLOEXEC) -> int:
-    return libc.syscall(NR.memfd_create, os.fsencode(name), flags)
+    return _syscall("memfd_create", os.fsencode(name), flags)
 
 
 NAMES: dict[object, dict[str, object]] = {
@@ -33,7 +39,6 @@ NAMES: dict[object, dict[str, object]] = {
         "MFD_CLOEXEC": _MFD_CLOEXEC,
         "MFD_ALLOW_SEALING": 2,
     },
-    signal: {"pidfd_send_signal": _pidfd_send_signal},
     _signal: {"pidfd_send_signal": _pidfd_send_signal},
     fcntl: {
         "F_ADD_SEALS": 1033,
@@ -52,3 +57,5 @@ def fill() -> None:
     for module, names in NAMES.items():
         for name, value in names.items():
             vars(module).setdefault(name, value)
+    if (signal := sys.modules.get("signal")) is not None:  # otherwise it copies the name when it is imported
+        vars(signal).setdefault("pidfd_send_signal", _pidfd_send_signal)

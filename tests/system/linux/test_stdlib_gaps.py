@@ -1,6 +1,8 @@
 """AppSwitch runs on a Python that was built against old headers, as conda's and uv's are."""
 
 import ast
+import subprocess
+import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -73,12 +75,13 @@ ALWAYS_PRESENT = {
         strftime thread_time time
     """,
 }
-FILLED = {f"{module.__name__}.{name}" for module, names in stdlib_gaps.NAMES.items() for name in names}
+FILLED = {f"{module.__name__.lstrip('_')}.{name}" for module, names in stdlib_gaps.NAMES.items() for name in names}
 REMOVE_FILLED = f"""
 import _signal, _socket, fcntl, os, signal
 for name in {sorted(FILLED)}:
     module, _, name = name.partition(".")
     vars(globals()[module]).pop(name, None)
+vars(_signal).pop("pidfd_send_signal", None)
 vars(_socket).pop("TCP_NOTSENT_LOWAT", None)
 """
 CONNECT = (
@@ -118,8 +121,10 @@ def test_the_source_uses_no_name_that_an_old_build_lacks(uses) -> None:
     assert {str(path): names - known for path, names in uses.items() if names - known} == {}
 
 
-def test_a_name_is_also_filled_in_the_module_behind_its_wrapper() -> None:
-    assert {f"_{name}" for name in FILLED if name.startswith(("signal.", "socket."))} <= FILLED
+@pytest.mark.parametrize("earlier", ["", "del sys.modules['signal']"], ids=["imported before", "imported after"])
+def test_a_name_is_filled_both_in_a_wrapper_and_in_the_module_behind_it(earlier: str) -> None:
+    check = "import appswitch.linux, signal; assert signal.pidfd_send_signal is _signal.pidfd_send_signal"
+    subprocess.run([sys.executable, "-c", f"import sys\n{REMOVE_FILLED}{earlier}\n{check}"], check=True)
 
 
 def test_filled_constants_have_the_values_of_this_build() -> None:
