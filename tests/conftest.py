@@ -16,7 +16,7 @@ import pytest
 
 from appswitch.linux.isolation import control_groups
 from support import modes, needs, offline, settings, tiers
-from support.command import command_for, python_for_everybody
+from support.command import command_for, python_for_programs
 from support.modes import Mode, Person
 from support.native import Native
 from support.program import wait_until
@@ -246,7 +246,7 @@ def appswitch_command(public: Path) -> Callable[[Person], Path]:
 @pytest.fixture(scope="session")
 def python() -> str:
     """An interpreter that every user may run, for programs written in Python."""
-    return python_for_everybody()
+    return python_for_programs()
 
 
 @pytest.fixture(scope="session")

@@ -18,6 +18,8 @@ from appswitch.launch import launcher
 
 from .modes import MYSELF, ORDINARY, Person
 
+_SYSTEM_PYTHON = "/usr/bin/python3"
+
 
 def dependencies() -> list[str]:
     """The distributions that AppSwitch needs at run time, directly or not."""
@@ -55,11 +57,21 @@ def command_for(person: Person, public: Path) -> Path:
 
 def python_for_everybody() -> str:
     """An interpreter that the ordinary user may execute: that of the virtual environment, else Debian's."""
-    candidates = (os.path.realpath(sys.executable), "/usr/bin/python3")
+    candidates = (os.path.realpath(sys.executable), _SYSTEM_PYTHON)
     for candidate in candidates:
         if _can(ORDINARY, [candidate, "-c", "import ssl"]):
             return candidate
     raise AssertionError(f"the ordinary user can run none of {candidates}: make .venv from /usr/bin/python3")
+
+
+def python_for_programs() -> str:
+    """Return the interpreter for the tests' programs, which is the distribution's if it has one that is new enough.
+
+    They use names such as `select.EPOLLEXCLUSIVE`, which conda's and uv's builds lack.
+    """
+    if _can(ORDINARY, [_SYSTEM_PYTHON, "-c", "import ssl, tomllib"]):
+        return os.path.realpath(_SYSTEM_PYTHON)
+    return python_for_everybody()
 
 
 def _runs(person: Person, command: Path, package: Path) -> bool:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from support.command import python_for_everybody
+from support.command import python_for_programs
 from support.program import Program as Running
 from support.program import wait_until
 from support.switch import Switch
@@ -75,7 +75,7 @@ class Scene:
             directory.chmod(0o777)
             (directory / "blob").write_bytes(data)
             (directory / "text").write_bytes(text)
-        self.python = python_for_everybody()
+        self.python = python_for_programs()
         self.venv = self.tools / "venv" / "bin"
 
     @property

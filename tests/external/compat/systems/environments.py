@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from support.command import python_for_everybody
+from support.command import python_for_programs
 
 from .catalog import System
 
@@ -20,7 +20,7 @@ def install(system: System, build: Path) -> bool:
     stamp, wanted = venv / "installed.txt", requirements.read_text() + constraints.read_text()
     if stamp.exists() and stamp.read_text() == wanted:
         return True
-    subprocess.run([python_for_everybody(), "-m", "venv", "--clear", venv], check=True, umask=0o022)
+    subprocess.run([python_for_programs(), "-m", "venv", "--clear", venv], check=True, umask=0o022)
     words = [
         venv / "bin/pip",
         "install",
