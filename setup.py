@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from setuptools import Distribution, Extension, setup
+from setuptools.command.build_ext import build_ext
 from setuptools.command.build_py import build_py
 
 sys.path[:0] = [os.path.abspath("src"), os.path.abspath("tools")]
@@ -24,6 +25,14 @@ class BuildWithRuntime(build_py):
             build_runtime.build(Path(self.build_lib))
             build_launcher.build_into(Path(self.build_lib))
             build_bpf.build(Path(self.build_lib))
+
+
+class BuildCore(build_ext):
+    def get_ext_filename(self, fullname: str) -> str:
+        """Return the name that every supported Python imports. The default of 3.15 is unknown to older ones."""
+        import build_core
+
+        return os.path.join(*fullname.split(".")[:-1], build_core.FILE_NAME)
 
 
 class BinaryDistribution(Distribution):
@@ -49,7 +58,7 @@ def setup_for_linux() -> None:
         distclass=BinaryDistribution,
         ext_modules=[] if build_core.core.IS_FREE_THREADED else [core],
         data_files=data,
-        cmdclass={"build_py": BuildWithRuntime},
+        cmdclass={"build_ext": BuildCore, "build_py": BuildWithRuntime},
         options={} if build_core.core.IS_FREE_THREADED else {"bdist_wheel": {"py_limited_api": "cp311"}},
     )
 

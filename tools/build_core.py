@@ -36,6 +36,8 @@ def build(target: Path, sources: Iterable[Path] = SOURCES, flags: Iterable[str] 
 
 
 def main() -> None:
+    for shadowing in Path(core.__file__).parent.glob("_core.abi3-*.so"):  # from a release's install with Python 3.15
+        shadowing.unlink()
     if core.unavailable_reason() is None:
         return
     if core.IS_FREE_THREADED:

@@ -15,7 +15,8 @@ _FLAGS = ("-O0", "-fno-lto", "-fsanitize=address,undefined", "-fno-sanitize-reco
 
 def install(place: Path, sources=build_core.SOURCES) -> dict[str, str]:
     """Put one there. Returns the environment in which Python uses it, and ends at the first finding."""
-    shutil.copytree(Path(appswitch.__file__).parent, place / "appswitch", ignore=shutil.ignore_patterns("*.pyc.*"))
+    ignored = shutil.ignore_patterns("*.pyc.*", "_core*.so")
+    shutil.copytree(Path(appswitch.__file__).parent, place / "appswitch", ignore=ignored)
     # FLAGS has a checksum of the headers too.
     inputs = [build_core.COMPILER, build_core.FLAGS, _FLAGS, [*map(Path.read_bytes, sources)]]
     key = f"sanitized-{zlib.crc32(repr(inputs).encode())}"

@@ -18,6 +18,13 @@ pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 ROOT = Path(__file__).parents[3]
 
 
+def test_a_wheel_gives_the_core_the_name_that_every_supported_python_imports():
+    ask = "import distutils.core; print(distutils.core.run_setup('setup.py', stop_after='config')"
+    ask += ".get_command_obj('build_ext').get_ext_filename('appswitch.trap._core'))"
+    name = subprocess.check_output([sys.executable, "-c", f"import setuptools; {ask}"], cwd=ROOT, text=True)
+    assert name.strip() == "appswitch/trap/_core.abi3.so"
+
+
 @pytest.mark.security
 def test_made_up_calls_and_damaged_headers_under_sanitizers():
     assert fuzz.under_sanitizers(0, 1) == 0
