@@ -124,6 +124,9 @@ RELEASES = {
     "0.7.0": "22cf1e40",
     "0.8.0": "9e5e800b",
 }
+#: These releases run on conda's or uv's Python only with the help of `_GAP_FILLER`.
+_WITH_GAPS = ("0.1.0", "0.3.0")
+_GAP_FILLER = Path(__file__).with_name("src") / "released_gaps.py"
 NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
 
@@ -139,6 +142,9 @@ def released(place: Path, version: str = "0.1.0") -> None:
 
     def build(folder: Path) -> None:
         extract(folder, version, "src")
+        if version in _WITH_GAPS:
+            with (folder / "src/appswitch/__init__.py").open("a") as package:
+                package.write(_GAP_FILLER.read_text())
         # The ordinary user cannot write what Python compiles.
         subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
 
