@@ -14,6 +14,7 @@ PATH = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 #: The modules and packages that `appswitch run` imports late. A runner needs no others.
 #: Names that this Python lacks are ignored. tests/unit/installation checks that the lists are complete.
 RUN_MODULES = (
+    "_colorize",  # Python 3.15 imports it for the first traceback
     "_sqlite3",
     "appswitch",
     "difflib",
@@ -35,12 +36,14 @@ SWITCH_MODULES = (
     "_asyncio",
     "_cffi_backend",
     "_contextvars",
+    "_interpreters",
     "_ssl",
     "asyncio",
     "bcrypt",
     "concurrent",
     "contextvars",
     "cryptography",
+    "selectors",
     "ssl",
     # The API.
     "calendar",
@@ -48,6 +51,7 @@ SWITCH_MODULES = (
     "h11",
     "http",
     "quopri",
+    "urllib",
     # Podman's database.
     "sqlite3",
     # Policies and settings.
