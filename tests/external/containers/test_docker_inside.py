@@ -3,6 +3,7 @@
 import json
 import re
 import shlex
+import sys
 from pathlib import Path
 
 import pytest
@@ -29,7 +30,8 @@ def inside(docker, appswitch_command, public):
     appswitch = appswitch_command(ORDINARY)
     script = docker.folder / "example.sh"
     script.write_text((Path(__file__).parent / "src/first_example.sh").read_text())
-    volumes = shlex.join(f"--volume={folder}:{folder}:ro" for folder in (CHECKOUT, public))
+    python = [] if Path(sys.base_prefix).is_relative_to("/usr") else [sys.base_prefix]  # BOX has the host's /usr
+    volumes = shlex.join(f"--volume={folder}:{folder}:ro" for folder in (CHECKOUT, public, *python))
     run = f"{PLAIN} --rm --tmpfs /run {volumes} --volume={script}:/example --security-opt apparmor=unconfined"
     return lambda options, command: docker.attempt(f"{run} {options} {BOX} {command.format(appswitch=appswitch)}")
 
