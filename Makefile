@@ -13,7 +13,8 @@ VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
 INSTALLED := $(VENV)/.installed
 # The environment with the distribution's Python. Packages and the image are built there, because another Python would
-# add its own folders and libraries to them. The oldest versions of the libraries also need it.
+# add its own folders and libraries to them. The oldest versions of the libraries, the fuzzer and the emulated
+# Debian systems also need it.
 SYSTEM_VENV := build/system-python
 
 # Extra arguments for the tools behind the targets: make test PYTEST_ARGS="-k nginx"
@@ -329,8 +330,8 @@ test-distro: packages
 	@$(VENV_PYTHON) -m pytest tests/external/distro/check_*.py -v -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h).
-kernels: bpf
-	@PYTHONPATH=tools $(VENV_PYTHON) -m kernels $(KERNELS_ARGS)
+kernels: bpf $(SYSTEM_VENV)/.installed
+	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m kernels $(KERNELS_ARGS)
 
 # The demo and a sandbox with each interpreter in PYTHONS. Those that are missing or start with "conda-" come from
 # conda-forge, which needs micromamba. Its builds lack parts of the standard library (linux/stdlib_gaps.py).
@@ -441,11 +442,11 @@ lint: dev
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports
 
-# Fuzz every decoder for a minute; findings are saved in build/fuzz.
-fuzz: dev
-	@tools/venv.sh $(VENV) fuzz
+# Fuzz every decoder for a minute; findings are saved in build/fuzz. Atheris has no build for Python 3.15.
+fuzz: dev $(SYSTEM_VENV)/.installed
+	@tools/venv.sh $(SYSTEM_VENV) fuzz
 	@targets="$(FUZZ_TARGETS)" && test -n "$$targets" && mkdir -p build/fuzz && cd build/fuzz && for target in $$targets; do \
-	  echo "== $$target" && PYTHONPATH=../../tools ../../$(VENV_PYTHON) -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
+	  echo "== $$target" && PYTHONPATH=../../tools ../../$(SYSTEM_VENV)/bin/python -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
 	done
 
 # Fuzz the trap handlers, then the core under sanitizers; FUZZ_SECONDS each.

@@ -100,8 +100,7 @@ class Node(CommandSuite):
         # Without its flags, a test would start Node a second time.
         flags = re.search(r"^// Flags:(.*)", file.read_text(errors="replace"), re.MULTILINE)
         environment = {"NODE_TEST_DIR": ".", "NODE_COMMON_PORT": str(12000 + 10 * index)}
-        node = shutil.which("node") or "node"
-        return Command(test, [node, *(flags[1].split() if flags else ()), str(file)], environment)
+        return Command(test, ["/usr/bin/node", *(flags[1].split() if flags else ()), str(file)], environment)
 
 
 class Twisted(Suite):

@@ -28,8 +28,8 @@ case $1 in
     UV_RUN_AS_ROOT=1 build/uv_run_tests_a --list | cut -d ' ' -f 1 >names
     ;;
   node)
-    # Debian 12 has Node 18, and Debian 13 has Node 20.
-    if [[ $(node --version) == v18.* ]]; then release=bookworm; else release=trixie; fi
+    # The tests must fit their Node, so both are Debian's. Debian 12 has Node 18, and Debian 13 has Node 20.
+    if [[ $(/usr/bin/node --version) == v18.* ]]; then release=bookworm; else release=trixie; fi
     unpack_source nodejs $release '*/test/'{common,fixtures,{parallel,sequential}/test-{net,http}-'*'}
     (cd test && printf '%s\n' {parallel,sequential}/*.js) >names
     ;;
