@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import sys
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from appswitch.installation import contents, snapshot
@@ -19,6 +21,7 @@ class _Pin:
         sources = [path for path in modules.values() if path.endswith(".py")]
         extensions = [path for path in modules.values() if not path.endswith(".py")]
         files = snapshot.take([*sources, *data], extensions)
+        _load_private_libraries(path for name, path in modules.items() if name in sys.stdlib_module_names)
         self.data = [files[path] for path in sorted(data)]
         self.descriptors = snapshot.descriptors(files.values())
         index = snapshot.Index({name: files[path] for name, path in modules.items()})
@@ -29,6 +32,18 @@ class _Pin:
 
     def has_changed(self) -> bool:
         return hash(tuple(map(snapshot.fingerprint, self._paths.split("\0")))) != self._digest
+
+
+def _load_private_libraries(standard_modules: Iterable[str]) -> None:
+    """Load the libraries of these modules now if Python has its own, as conda's does. They are deleted with it."""
+    if sys.base_prefix == "/usr" or not os.path.exists(f"{sys.base_prefix}/lib/libssl.so"):
+        return
+    import ctypes
+
+    for path in standard_modules:
+        if not path.endswith(".py"):
+            with suppress(OSError):  # the module cannot be imported either
+                ctypes.CDLL(path)
 
 
 _pin: _Pin | None = None
