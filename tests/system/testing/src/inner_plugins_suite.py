@@ -12,6 +12,7 @@ def connect():
     socket.create_connection(("127.0.0.1", PORT)).close()
 
 
+@pytest.mark.filterwarnings("ignore:This process .* is multi-threaded")  # by xdist
 def test_a_forked_test_gets_its_marker(run_forked):
     assert run_forked(pytest.mark.appswitch(host_ports=[PORT]), connect)
 
