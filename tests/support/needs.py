@@ -6,6 +6,7 @@ import re
 import shutil
 import subprocess
 import sys
+import zlib
 from pathlib import Path
 
 import pytest
@@ -148,7 +149,8 @@ def released(place: Path, version: str = "0.1.0") -> None:
         # The ordinary user cannot write what Python compiles.
         subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
 
-    shutil.copytree(builds.cached(f"{RELEASES[version]}-{sys.implementation.cache_tag}", build), place)
+    key = f"{RELEASES[version]}-{sys.implementation.cache_tag}-{zlib.crc32(_GAP_FILLER.read_bytes())}"
+    shutil.copytree(builds.cached(key, build), place)
 
 
 def require_released() -> None:

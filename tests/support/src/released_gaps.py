@@ -18,13 +18,13 @@ def _fill_gaps():
         for each in (module, sys.modules.get(module.__name__.lstrip("_"), module)):
             vars(each).setdefault(name, value)
 
+    add(_socket, "TCP_NOTSENT_LOWAT", 25)
+    if globals()["__version__"] != "0.1.0":  # later ones fill the other gaps themselves
+        return
     add(os, "P_PIDFD", 3)
-    add(os, "MFD_CLOEXEC", 1)
-    add(os, "MFD_ALLOW_SEALING", 2)
     add(os, "pidfd_open", lambda pid, flags=0: call("syscall", 434, pid, flags))
     add(os, "memfd_create", lambda name, flags=1: call("memfd_create", os.fsencode(name), flags))
     add(_signal, "pidfd_send_signal", lambda pidfd, number: call("syscall", 424, pidfd, int(number), None, 0))
-    add(_socket, "TCP_NOTSENT_LOWAT", 25)
 
 
 _fill_gaps()
