@@ -21,7 +21,7 @@ import pytest
 from appswitch import __version__
 from external.installed.systems import CHECKOUT, package
 from external.programs.pages import follow, readme_without_git, readme_worktrees
-from support.command import python_for_everybody
+from support.command import python_for_programs
 from support.hosts import Host
 from support.modes import MODES, ORDINARY, Person
 from support.needs import RELEASES, need
@@ -55,7 +55,7 @@ class Home:
     def __init__(self, public: Path, tool: str) -> None:
         self.tool, self._tool_venv = tool, public / tool
         if not self._tool_venv.exists():
-            subprocess.run([python_for_everybody(), "-m", "venv", "--without-pip", self._tool_venv], check=True)
+            subprocess.run([python_for_programs(), "-m", "venv", "--without-pip", self._tool_venv], check=True)
             pip = [sys.executable, "-m", "pip", "--python", self._tool_venv / "bin/python"]
             with host_network():
                 subprocess.run([*pip, "install", "--quiet", tool], check=True)
