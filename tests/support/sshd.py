@@ -1,8 +1,13 @@
 """A real sshd on a test's host, and the means for another host to log in to it. Needs root."""
 
+import os
+import signal
 import socket
 import subprocess
+from contextlib import suppress
 from pathlib import Path
+
+from appswitch.linux.process import procfs
 
 from .hosts import Host
 from .modes import MYSELF, ORDINARY, Person
@@ -68,6 +73,20 @@ class SshServer:
         self.process = self.host.start(self.with_account(["sh", "-c", script], MYSELF), "sshd", MYSELF)
         self.host.programs.append(self.process)
         wait_until(self._listens, lambda: str(self.process))
+
+    def stop(self) -> None:
+        """End sshd and its sessions. A session has its own process group, and outlives a client that was cut off."""
+        self.process.stop()
+        for pid in self._processes():
+            with suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+        wait_until(lambda: not self._processes(), lambda: f"the sessions {self._processes()} of sshd to exit")
+
+    def _processes(self) -> list[int]:
+        """Return the pids of sshd on this host, whose titles have overwritten their environment."""
+        namespace = os.stat(self.host.namespace.path).st_ino
+        on_host = (pid for pid in procfs.processes() if procfs.network_namespace(pid) == namespace)
+        return [pid for pid in on_host if procfs.process_name(pid).startswith("sshd")]
 
     def _listens(self) -> bool:
         with self.host.namespace.call(socket.socket) as sock:

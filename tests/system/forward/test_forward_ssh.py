@@ -151,7 +151,9 @@ def check_session(session, word):
 
 @pytest.fixture(scope="module")
 def shared_account(internet, appswitch_command):
-    return Account(SshServer(internet[0], appswitch_command(ORDINARY)), internet[1])
+    ssh = SshServer(internet[0], appswitch_command(ORDINARY))
+    yield Account(ssh, internet[1])
+    ssh.stop()
 
 
 @pytest.fixture
