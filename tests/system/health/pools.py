@@ -30,7 +30,7 @@ def site(actor: Actor, label: str, more: str = "") -> Actor:
 
 def heard(client: Actor, name: str, times: int = 4) -> tuple[str, str]:
     """The sorted labels of new connections, and of new conversations."""
-    over_udp = client(f"[ask({name!r}, 700) for _ in range({times})]")
+    over_udp = client(f"[ask_from_new_port({name!r}, 700) for _ in range({times})]")
     return client(f"labels({name!r}, {times})"), "".join(sorted(over_udp))
 
 

@@ -95,7 +95,7 @@ def test_a_programs_own_sockets_come_first(udp_actor: Start) -> None:
     one("s = server(4300, word=' one')")
     two("s = server(4300, word=' two')")
     assert [actor("ask('127.0.0.1', 4300)") for actor in (one, two)] == ["? one", "? two"]
-    assert sorted(three("ask('127.0.0.1', 4300)") for _ in range(4)) == ["? one"] * 2 + ["? two"] * 2
+    assert sorted(three("ask_from_new_port('127.0.0.1', 4300)") for _ in range(4)) == ["? one"] * 2 + ["? two"] * 2
     # One that binds the port itself finds its own, and the others' as soon as it has closed that.
     for _ in range(5):
         three("s = udp(4300); c = udp(); c.sendto(b'own', ('127.0.0.1', 4300))")

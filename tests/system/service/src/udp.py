@@ -68,3 +68,16 @@ def ask(host, port, data=b"?"):
     with udp(host=host) as s:
         s.connect((host, port))
         return outcome_of(lambda: talk(s, data))
+
+
+_used_ports = set()
+
+
+def ask_from_new_port(host, port):
+    """Ask in a new conversation. The kernel may reuse a closed socket's port, which would continue the old one."""
+    while True:
+        with udp(host=host) as s:
+            s.connect((host, port))
+            if (own_port := s.getsockname()[1]) not in _used_ports:
+                _used_ports.add(own_port)
+                return outcome_of(lambda: talk(s, b"?"))
