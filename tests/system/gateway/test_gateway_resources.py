@@ -32,12 +32,12 @@ def edge(lab):
 @pytest.fixture
 def dial(edge):
     """Asks the gateway for a port of the outside machine, as a worker does. Returns the socket."""
-    place = real_port(edge.g1)
     ring = KeyRing([keys.derive(edge.secret(), keys.HEADER)])
     far = pack(OUTSIDE4)
     party = Party("x", far, uid=0, user="root", host="a")
 
     def start(port, mode=egress.BLOCKING):
+        place = real_port(edge.g1)  # it changes when the gateway restarts
         sock = stack.enter_context(edge.a.namespace.call(lambda: socket.create_connection(place.address, DEADLINE)))
         header = Sender(os.urandom).write(ring, egress.row(place, far, port), far, 1, far, port, (), party)
         sock.sendall(header + mode)
