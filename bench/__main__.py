@@ -1,7 +1,5 @@
 """The single-host benchmarks: `python -m bench [--quick] [--only CASE]… [--again] [--write DIR]`. See host/."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

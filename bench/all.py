@@ -1,7 +1,5 @@
 """`make bench-all`: runs every make target that writes measurements into docs/, and continues after a failure."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

@@ -48,7 +48,7 @@ def main() -> None:
         try:
             build(Path(core.__file__).with_name(FILE_NAME))
             return
-        except (subprocess.CalledProcessError, OSError):
+        except subprocess.CalledProcessError, OSError:
             problem = "the compiler failed, see above"
     print(f"The compiled core is not built: {problem}. AppSwitch works without; it connects slower.", file=sys.stderr)
 

@@ -32,7 +32,7 @@ def build_into(package_root: Path) -> None:
     target.parent.mkdir(parents=True, exist_ok=True)
     try:
         build(target)
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         shutil.rmtree(target.parent)
         _warn("that takes gcc and libc6-dev")
 

@@ -25,7 +25,7 @@ def build(package_root: Path = _ROOT / "src") -> None:
             new = target.with_suffix(".new")
             subprocess.run([*shlex.split(os.environ.get("CC") or "cc"), *_FLAGS, "-o", new, source], check=True)
             new.replace(target)
-        except (OSError, subprocess.CalledProcessError):
+        except OSError, subprocess.CalledProcessError:
             print("The container runtime is not built: that takes gcc and libc6-dev. All else works.", file=sys.stderr)
             return
 

@@ -1,7 +1,5 @@
 """Writes docs/reference/rare-differences.md from the table of known differences. It needs tests/ on PYTHONPATH."""
 
-from __future__ import annotations
-
 import textwrap
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Writes docs/reference/listener-options.md from the table of a listener's socket options."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Iterable
 from pathlib import Path

@@ -3,8 +3,6 @@
 Only the text is recorded. The pace is chosen for reading. A viewer that plays no animations shows the final screen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from xml.sax.saxutils import escape

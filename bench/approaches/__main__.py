@@ -1,7 +1,5 @@
 """Sets up each approach on separate hosts, runs the experiments, and writes docs/results/approaches.md."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Parses the output of the polling client (client.py), and derives outages and caller addresses from it."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Sequence
 from typing import NamedTuple

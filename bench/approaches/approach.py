@@ -1,7 +1,5 @@
 """The interface of a networking approach: it prepares where an application runs, and directs clients to it."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from dataclasses import dataclass

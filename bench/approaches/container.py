@@ -1,7 +1,5 @@
 """An application's own network namespace, joined to its host by a veth pair."""
 
-from __future__ import annotations
-
 from itertools import count
 
 from support.hosts import Host

@@ -1,7 +1,5 @@
 """Runs nginx and its clients under one networking approach, and moves nginx between hosts."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@ One dnsmasq on the first server holds the records; another caches them on the cl
 Without that cache, a move's outage would be shorter, and every lookup would cross the network.
 """
 
-from __future__ import annotations
-
 from support.hosts import Host
 
 from ..harness.lab import wait_listening

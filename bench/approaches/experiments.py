@@ -7,8 +7,6 @@ Real systems also combine approaches: Kubernetes puts NAT on top of routed addre
 caller's address.
 """
 
-from __future__ import annotations
-
 import math
 import time
 

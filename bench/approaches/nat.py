@@ -3,8 +3,6 @@
 The clients' host translates a service's fixed address to the port that the service's host has published.
 """
 
-from __future__ import annotations
-
 from support.hosts import Host
 
 from .approach import Application, Approach, Place

@@ -1,7 +1,5 @@
 """The per-application ports approach: plain processes, identified by their host's address and a dedicated port."""
 
-from __future__ import annotations
-
 from .approach import Application, Approach
 
 

@@ -4,8 +4,6 @@ Clients can use one port for two services, but two servers of one host cannot sh
 let a server tell two clients of one host apart, because it passes on an address that both share.
 """
 
-from __future__ import annotations
-
 from ..harness.lab import wait_listening
 from ..host.forwarders import HAPROXY_DEFAULTS
 from .approach import SERVICES, Application, Approach, Place

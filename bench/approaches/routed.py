@@ -1,7 +1,5 @@
 """The routed approach: each application has a namespace and an address, to which the other hosts have a route."""
 
-from __future__ import annotations
-
 from support.hosts import Host
 
 from .approach import CLIENTS, Application, Approach, Place

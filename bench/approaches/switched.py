@@ -1,7 +1,5 @@
 """The AppSwitch approach: each host runs a switch as root, and each application has a name."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import ClassVar
 

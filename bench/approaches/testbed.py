@@ -1,7 +1,5 @@
 """The hosts of one approach, and a log of every command that configures them."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor

@@ -1,7 +1,5 @@
 """The overlay approach: a namespace for each application, on one Ethernet segment that VXLAN extends across hosts."""
 
-from __future__ import annotations
-
 from support.hosts import Host
 
 from .approach import Application, Approach, Place

@@ -1,7 +1,5 @@
 """Measures busy servers, as root: `python -m bench.busy [--only NAME,…] [--networks NAME,…]`. See harness/page.py."""
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Sequence
 

@@ -8,8 +8,6 @@ Go connects for each request, because its default would keep a share of the conn
 On the bridge and with pasta, both servers of `kernel-server` are alike, so their difference shows the noise.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from ..harness.lab import need
@@ -51,7 +49,7 @@ def start_proxy(stack: Stack, upstream: str, port: int, idle_count: int) -> Clie
 def _proxy(stack: Stack) -> list[Client]:
     """Start a server on another host or in the outside, and two proxies to it, of which the second has idle clients."""
     upstream = start_nginx(stack, REMOTE if isinstance(stack.network, Clustered) else OUTSIDE, web.PORT)
-    return list(map(partial(start_proxy, stack, upstream), PAIR_PORTS, (0, IDLE_COUNT)))
+    return list(map(partial(start_proxy, stack, upstream), PAIR_PORTS, (0, IDLE_COUNT), strict=True))
 
 
 def _hold_connections(stack: Stack, port: int, count: int) -> None:
@@ -81,7 +79,7 @@ def _kernel_server(stack: Stack) -> list[Client]:
         argv = web.wrk(stack.lab, start_nginx(part, program, port, workers=web.WORKERS), keep_alive=False)
         return lambda: web.parse_load(part.run(argv))
 
-    return list(map(start, (WEB, APP), PAIR_PORTS))
+    return list(map(start, (WEB, APP), PAIR_PORTS, strict=True))
 
 
 #: The cases, by the names that `--only` takes. report/busy.py has their rows.

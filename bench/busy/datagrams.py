@@ -8,8 +8,6 @@ Between hosts, a stream is limited by the kernel and by authenticating each pack
 four times.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

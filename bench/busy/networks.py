@@ -3,8 +3,6 @@
 Pasta keeps root's user ID, because some machines let only root open a TUN device.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial

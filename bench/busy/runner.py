@@ -1,7 +1,5 @@
 """Runs a case on the networks in turn."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Measures the fast paths, as root: `python -m bench.fast_paths [--only NAME,…]`. See harness/page.py."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Sequence

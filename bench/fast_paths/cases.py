@@ -4,8 +4,6 @@ Every sample starts its own switches and servers. Two switches with the same set
 as long as they run, which rounds on the same ones would report as a gain.
 """
 
-from __future__ import annotations
-
 import itertools
 import resource
 import time

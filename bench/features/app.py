@@ -3,8 +3,6 @@
 Each part (an entry of app.toml) is a small Python server. Natively, a part starts once its dependency listens.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -4,8 +4,6 @@ Both clients reach the same container. Outside, that is the port of the machine'
 so both pass the engine's own proxy.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

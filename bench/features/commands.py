@@ -8,8 +8,6 @@ switch also copies the files that it may load later, so that it survives their r
 A sandbox starts a monitor. With a profile, it also parses TOML and prepares a lasting home.
 """
 
-from __future__ import annotations
-
 import compileall
 import os
 import subprocess

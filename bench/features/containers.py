@@ -3,8 +3,6 @@
 It uses the tests' Docker engine, which runs in its own namespaces.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import subprocess

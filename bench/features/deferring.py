@@ -4,8 +4,6 @@ Each server runs with and without the option, and wrk loads the two in turn. The
 wrk would share a worker with only one of them, which matters more than the option.
 """
 
-from __future__ import annotations
-
 import argparse
 import statistics
 import tempfile

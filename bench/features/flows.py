@@ -3,8 +3,6 @@
 The cost is below the noise between runs, so the recording and its clock reads are timed alone, in a loop.
 """
 
-from __future__ import annotations
-
 import sys
 import sysconfig
 import tempfile

@@ -9,8 +9,6 @@ and half-closes on. With `--via`, the data passes through one more process at ea
 ssh's encryption for the cores.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

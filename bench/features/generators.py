@@ -5,8 +5,6 @@ alternate, so that a change in the machine's load affects all of them. On one co
 client's connect() returns, so compare whole connections there.
 """
 
-from __future__ import annotations
-
 import sys
 import tempfile
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 It uses the tests' cluster, which runs in its own namespaces.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

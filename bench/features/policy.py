@@ -1,7 +1,5 @@
 """Measures how the number of policy rules affects a connect: `make bench-policy`. Only the last rule matches."""
 
-from __future__ import annotations
-
 import sys
 import tempfile
 import time

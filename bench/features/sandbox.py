@@ -7,8 +7,6 @@ Most of a sandbox's start is the start of the Python interpreter, which makes th
 data of a download, even behind a proxy, whereas sandbox-runtime forwards it through a proxy of its own.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -3,8 +3,6 @@
 The client and the server have different workers. The counts come from perf, which hardly slows the workers down.
 """
 
-from __future__ import annotations
-
 import re
 import tempfile
 from collections import Counter

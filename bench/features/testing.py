@@ -5,8 +5,6 @@ variant exceeds that, and is only reported: each of its tests changes the allow 
 supervisor, the worker and the relay have applied the change.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import tempfile

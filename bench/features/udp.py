@@ -3,8 +3,6 @@
 Usage: `python -m bench.features.udp [--quick] [--again] [--write DIR]`.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -3,8 +3,6 @@
 The bridge lives in its own namespace, so nothing of the host is touched.
 """
 
-from __future__ import annotations
-
 from .namespace import Namespace
 from .procs import Procs
 

@@ -1,17 +1,14 @@
 """Reads CPU time from /proc: the number of idle cores, the steal time, and the time used by single processes."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections import Counter
 from collections.abc import Callable, Collection
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .procs import Unavailable
 
-T = TypeVar("T")
 #: The columns of a core's row in /proc/stat, after its name. The remaining two repeat parts of the first two.
 _COLUMNS = ("user", "nice", "system", "idle", "iowait", "irq", "softirq", "steal")
 
@@ -49,7 +46,7 @@ def steal_percent(before: Counter[str], after: Counter[str]) -> float:
     return 100 * elapsed["steal"] / max(1, elapsed.total())
 
 
-def with_idle_cores(action: Callable[[], T]) -> tuple[T, float]:
+def with_idle_cores[T](action: Callable[[], T]) -> tuple[T, float]:
     """Call `action`. Return its result, and the average number of usable cores that were idle during the call."""
     cores = os.sched_getaffinity(0)
 

@@ -1,7 +1,5 @@
 """What the benchmark cases share: settings, compiled helper programs, free ports and alternating runs."""
 
-from __future__ import annotations
-
 import os
 import re
 import resource
@@ -13,7 +11,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from pathlib import Path
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from appswitch.launch import filter as seccomp_filter
 
@@ -23,8 +21,6 @@ from .procs import Procs, Unavailable, brief, until
 from .stats import Load, Results
 from .switch import Switch
 from .variants import Variant
-
-T = TypeVar("T")
 
 REFERENCE_ROUNDS = 3
 """The number of rounds for a slow variant that is shown only for reference."""
@@ -169,7 +165,7 @@ class Lab:
         self.procs.run([self.compiler, "-O2", "-o", str(path), str(PROGRAMS / source)])
         return path
 
-    def alternate(
+    def alternate[T](
         self,
         case: str,
         cells: Sequence[str],
@@ -215,7 +211,7 @@ class Lab:
         for cell in cells:
             self.results.put(case, cell, variant, reason=reason)
 
-    def offer(
+    def offer[T](
         self,
         variants: dict[str, Callable[[str], T]],
         case: str,

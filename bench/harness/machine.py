@@ -1,7 +1,5 @@
 """Describes the machine and the versions of the tools, for the benchmarks' pages."""
 
-from __future__ import annotations
-
 import os
 import platform
 import re
@@ -85,7 +83,7 @@ def commit(root: Path = ROOT) -> str:
     try:
         head = git("rev-parse", "--short", "HEAD")
         changes = git("status", "--porcelain", "--untracked-files=no", "--", ":(exclude)docs")
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return head + DIRTY if head and changes else head
 
@@ -115,7 +113,7 @@ def _hypervisor() -> str:
         result = subprocess.run(
             ["lscpu"], capture_output=True, text=True, timeout=10, env={**os.environ, "LC_ALL": "C"}
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     for line in result.stdout.splitlines():
         if line.startswith("Hypervisor vendor:"):
@@ -133,7 +131,7 @@ def _version(argv: list[str]) -> str:
         return "not installed"
     try:
         result = subprocess.run(argv, capture_output=True, text=True, timeout=10)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return "no answer"
     lines = (result.stdout + result.stderr).strip().splitlines()
     # The first line of a traceback is not a version.

@@ -1,7 +1,5 @@
 """Resolves names with dnsmasq, so that programs outside AppSwitch make the same lookups as those under it."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 

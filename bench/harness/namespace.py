@@ -4,8 +4,6 @@ Unlike the tests' `support.hosts.Namespace`, it can belong to a user namespace. 
 does a bridge that an ordinary user measures.
 """
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

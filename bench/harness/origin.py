@@ -1,7 +1,5 @@
 """States when, where and on which commit a page was produced, for `make compat` and `make suites`."""
 
-from __future__ import annotations
-
 import datetime
 
 from ..report import tables

@@ -1,7 +1,5 @@
 """The command line of the benchmarks that have a page in docs/: measures, saves the results and renders the page."""
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import signal

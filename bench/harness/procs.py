@@ -1,7 +1,5 @@
 """Runs the benchmarks' child processes so that they never outlive the run, and runs commands with a timeout."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal
@@ -10,7 +8,7 @@ import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from support.modes import MYSELF
 from support.program import Program
@@ -20,14 +18,12 @@ _libc = ctypes.CDLL(None)
 _PREFIX = "appswitch-bench-"
 _GRACE = 0.3
 
-T = TypeVar("T")
-
 
 class Unavailable(Exception):
     """Raised when something cannot be measured. The message gives the reason in one sentence."""
 
 
-def until(probe: Callable[[], T | None], what: str, seconds: float = 10.0, pause: float = 0.01) -> T:
+def until[T](probe: Callable[[], T | None], what: str, seconds: float = 10.0, pause: float = 0.01) -> T:
     """Poll `probe` until it returns a true value, and return that. Raises Unavailable, naming `what`, on timeout.
 
     Unlike the tests' `wait_until`, it keeps its pace, because some benchmarks time the wait.

@@ -1,7 +1,5 @@
 """The stored form of a benchmark run, build/bench/NAME.json. The documentation pages are generated from it alone."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 

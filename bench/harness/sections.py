@@ -3,8 +3,6 @@
 A page describes its machine once, above the sections. A section keeps its own description only if that differs.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 

@@ -1,7 +1,5 @@
 """Holds the samples of a benchmark run, and computes medians, quantiles and ratios."""
 
-from __future__ import annotations
-
 import math
 import statistics
 from collections.abc import Iterator, Sequence

@@ -1,7 +1,5 @@
 """A private switch (the AppSwitch daemon) for a benchmark. The tests' fixture starts, queries and stops it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
@@ -117,7 +115,7 @@ class Switch:
     def time_since(self, before: Mapping[int, ProcessorTime]) -> ProcessorTime:
         """Return the processor time that it has used since a call of `times`."""
         # An idle worker may have exited, and another one started.
-        spent = [map(sub, now, before.get(pid, (0, 0, 0))) for pid, now in self.times().items()]
+        spent = [map(sub, now, before.get(pid, (0, 0, 0)), strict=True) for pid, now in self.times().items()]
         return ProcessorTime(*map(sum, zip(*spent, strict=True)))
 
     def run(

@@ -4,16 +4,11 @@ The server of iperf 2.1.8 can miss a wake-up between two of its threads, and the
 The client counts that second, so a run of 0.4 s reports less than a third of its rate. This happens on any network.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
-from typing import TypeVar
 
 from .procs import Unavailable
 from .stats import Load
-
-T = TypeVar("T")
 
 ATTEMPTS = 5
 #: A little less than the server's second, because iperf rounds its interval to tenths.
@@ -26,7 +21,7 @@ def closed_late(output: str, seconds: float) -> bool:
     return interval is not None and float(interval[1]) >= seconds + _LATE_S
 
 
-def repeat_if_late(run: Callable[[], T], seconds: float, output_of: Callable[[T], str] = str) -> T:
+def repeat_if_late[T](run: Callable[[], T], seconds: float, output_of: Callable[[T], str] = str) -> T:
     """Return the result of the first run that ends on time, whatever its rate. Raises Unavailable if none does."""
     for _ in range(ATTEMPTS):
         result = run()

@@ -4,8 +4,6 @@
 events*, such as a connect that failed. The relay's work on datagrams and forwarded lookups is in neither count.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from .stats import Results

@@ -1,7 +1,5 @@
 """The variants of `--compare`: a network whose switch comes from another checkout, or is set up differently."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from argparse import ArgumentTypeError

@@ -6,8 +6,6 @@ The program looks up more and more different names. At each stage, it takes turn
 `--egress allow`, and both connect to an allowed server. The switch has one worker, and all processes share one core.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct
@@ -144,7 +142,7 @@ def _ask(program: subprocess.Popen[str], line: str) -> float:
     try:
         os.write(program.stdin.fileno(), f"{line}\n".encode())
         return float(program.stdout.readline())
-    except (BrokenPipeError, ValueError):
+    except BrokenPipeError, ValueError:
         raise Unavailable(f"the client failed at `{line}`") from None
 
 

@@ -1,7 +1,5 @@
 """Measures the memory of all the switch's processes, and their context switches while the programs are idle."""
 
-from __future__ import annotations
-
 import subprocess
 import time
 from pathlib import Path

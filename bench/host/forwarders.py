@@ -3,8 +3,6 @@
 A private namespace plays the host, so no port is opened on the machine and no route leads outside.
 """
 
-from __future__ import annotations
-
 import json
 import socket
 import subprocess

@@ -3,8 +3,6 @@
 All clients connect by address, so no lookup is measured.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial

@@ -4,8 +4,6 @@ fill TABLE HOST COUNT       write COUNT services and names of a host, as the rou
 stir TABLE SECONDS          change a row of another host ten times a second
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """Measures how much `appswitch run` delays a program's start, with the compiled launcher and without it."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import time

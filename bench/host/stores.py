@@ -1,7 +1,5 @@
 """Measures Redis and PostgreSQL with their own benchmark tools, over persistent and per-request connections."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import pwd

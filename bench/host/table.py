@@ -1,7 +1,5 @@
 """Benchmarks a table of 100,000 services: connects on one core, its size, the memory and the time to list it."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Times transactions (connect, accept, 1 byte each way, close) over native loopback and under AppSwitch."""
 
-from __future__ import annotations
-
 import subprocess
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """Runs nginx and wrk for the benchmarks, and measures nginx as a reverse proxy."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Callable

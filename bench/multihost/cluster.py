@@ -4,8 +4,6 @@ harness/page.py has the options. The hosts are network namespaces on a bridge (t
 and a C compiler. Native TCP is measured between the same two namespaces, alternating with AppSwitch.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

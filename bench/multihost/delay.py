@@ -6,8 +6,6 @@ The blocking client connects, exchanges a byte and closes, and its rate follows 
 one is wrk, with nginx. All instances are on the other host, and natively there is always one.
 """
 
-from __future__ import annotations
-
 import json
 import subprocess
 import time

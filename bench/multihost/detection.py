@@ -6,8 +6,6 @@ It uses the tests' hosts, which are network namespaces.
 Each round of a case has a new cluster. The slow cases run several clusters at a time.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import signal

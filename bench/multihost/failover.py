@@ -4,8 +4,6 @@ Each client connects to a service with one instance, and to one with two, on ano
 (delay.py), because a connect that ends within its call never needs a placeholder. harness/page.py has the options.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

@@ -18,8 +18,6 @@ About half of an idle secure member's bytes are the probe that it sends through 
 a packet of the smallest MTU that a tunnel must carry, so that it also notices a path that passes only tiny packets.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -50,7 +48,7 @@ _SETTLING_TIME = 5.0
 _TIMEOUT = 300.0
 
 #: The samples of a case, each with the name of its row.
-Samples = Generator[tuple[str, float], None, None]
+Samples = Generator[tuple[str, float]]
 
 
 class Traffic(NamedTuple):

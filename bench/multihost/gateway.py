@@ -6,8 +6,6 @@ The destination of the egress case is next to the gateway. The memory case does 
 machine's hard limit on open files sets its largest number of connections.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import resource

@@ -3,8 +3,6 @@
 The two hosts are network namespaces on a bridge (tests/support/hosts.py), so this needs root.
 """
 
-from __future__ import annotations
-
 import argparse
 import signal
 import sys

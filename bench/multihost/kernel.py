@@ -6,8 +6,6 @@ It uses the tests' hosts.
 TIME_WAIT is turned off on the hosts.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Sequence

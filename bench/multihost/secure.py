@@ -5,8 +5,6 @@ It rewrites one section of docs/results/cluster-benchmarks.md. It uses the tests
 Throughput is what the server of iperf3 receives. TIME_WAIT is turned off.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import pathlib

@@ -3,8 +3,6 @@
 It uses the tests' hosts. `command` gives the path of `appswitch`, as for `Hosts`.
 """
 
-from __future__ import annotations
-
 import subprocess
 import sys
 import time

@@ -1,7 +1,5 @@
 """Runs the situations, as root: `python -m bench.pressure [--only NAME,…] [--scale N]`. See harness/page.py."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -1,7 +1,5 @@
 """The networks on which the situations run. Each has a host for clients, one for servers, and an outside."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
 from collections.abc import Callable, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Watches what an overload does to the switches and to another program."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

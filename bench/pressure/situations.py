@@ -1,7 +1,5 @@
 """The situations. Each is a context manager that starts servers and faults, and yields the load for them."""
 
-from __future__ import annotations
-
 import sys
 import time
 from collections.abc import Callable, Iterator

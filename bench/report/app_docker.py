@@ -1,7 +1,5 @@
 """Renders the section of docs/results/container-benchmarks.md on the published ports of a copy's containers."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from .tables import figure, gaps, made, reflow, spread, table
 

@@ -1,7 +1,5 @@
 """Renders docs/results/approaches.md, which compares AppSwitch with other ways to give an application an identity."""
 
-from __future__ import annotations
-
 import math
 
 from ..harness.record import Run

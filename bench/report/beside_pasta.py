@@ -1,7 +1,5 @@
 """Renders the table and the note that the sections on busy servers and on UDP and DNS share."""
 
-from __future__ import annotations
-
 from ..harness.stats import MISSING, Results
 from .tables import spread, table
 

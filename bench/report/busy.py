@@ -1,7 +1,5 @@
 """Renders the section of docs/results/workload-benchmarks.md on busy servers."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from .beside_pasta import FILE, failures, rates
 from .tables import gaps, made, reflow

@@ -1,7 +1,5 @@
 """Helpers for the benchmarks' charts: matplotlib figures, grouped bars, and reproducible SVG."""
 
-from __future__ import annotations
-
 import io
 from collections.abc import Mapping
 from typing import TYPE_CHECKING

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/cluster-benchmarks.md on connections between hosts and the spread of changes."""
 
-from __future__ import annotations
-
 from ..harness.lab import Lab
 from ..harness.record import Run
 from ..harness.stats import Results, quantile, ratio

@@ -1,7 +1,5 @@
 """Renders the figures of `--compare`, which are printed and belong to no page."""
 
-from __future__ import annotations
-
 from ..harness.cpu import idle_case
 from ..harness.stats import Results
 from ..harness.variants import network_of

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/container-benchmarks.md on Docker, and its plot."""
 
-from __future__ import annotations
-
 from ..harness import traps
 from ..harness.record import Run
 from ..harness.stats import Results, ratio

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/workload-benchmarks.md on UDP and DNS that leave the host."""
 
-from __future__ import annotations
-
 from ..harness.lab import Settings
 from ..harness.record import Run
 from ..harness.stats import ratio

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/cluster-benchmarks.md on new connections over a link with delay."""
 
-from __future__ import annotations
-
 from ..harness.stats import Results, ratio
 from ..multihost.delay import APPSWITCH, CASE, CELLS, LINK_LOAD, NATIVE, ONE_WAY_US, WORKER_TIME
 from .tables import figure, spread, table

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/cluster-benchmarks.md on failure detection and false alarms."""
 
-from __future__ import annotations
-
 from ..harness.lab import Settings
 from ..harness.record import Run
 from .tables import gaps, made, reflow, spread, table

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/cluster-benchmarks.md on connects that can fail over."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from ..harness.stats import Results, ratio
 from ..multihost.delay import CONNECTIONS, ONE_WAY_US

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/benchmarks.md on what each fast path gains."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.linux import features

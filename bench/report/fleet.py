@@ -1,7 +1,5 @@
 """Renders a section of docs/results/cluster-benchmarks.md: what ordinary events cost a cluster of many hosts."""
 
-from __future__ import annotations
-
 from ..harness.lab import Lab, Settings
 from ..harness.record import Run
 from .tables import gaps, made, reflow, spread, table

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/benchmarks.md on forwarders."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from .tables import made, reflow, spread, table
 

@@ -1,7 +1,5 @@
 """Renders a section of docs/results/cluster-benchmarks.md, which compares an AppSwitch gateway with HAProxy."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from .tables import figure, gaps, made, reflow, spread, table
 

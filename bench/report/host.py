@@ -1,7 +1,5 @@
 """Renders a section of docs/results/benchmarks.md: AppSwitch's overhead on one host."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from ..harness.lab import REFERENCE_ROUNDS, Lab

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/benchmarks.md on the kernel generator."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from ..harness.stats import Results
 from .tables import gaps, made, reflow, spread, table

@@ -1,7 +1,5 @@
 """Renders a section of docs/results/container-benchmarks.md, which compares AppSwitch with kube-proxy."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from ..harness.stats import ratio
 from .tables import figure, gaps, made, reflow, spread, table, trap_table

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/benchmarks.md that compares AppSwitch with HAProxy, pasta and slirp4netns."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from ..host.peers import APPSWITCH, CASE, CELLS, PEERS
 from .tables import spread, table

@@ -1,7 +1,5 @@
 """Renders a section of docs/results/cluster-benchmarks.md: what fails under pressure, beside a bridge."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Renders docs/results/scale.md: large simulated clusters, compared with Serf's published formulas."""
 
-from __future__ import annotations
-
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field

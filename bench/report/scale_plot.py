@@ -1,7 +1,5 @@
 """Draws docs/results/scale.svg: the propagation time and the bytes per host of simulated clusters, by cluster size."""
 
-from __future__ import annotations
-
 from . import charts
 from .scale import SERF_SHARE, Run, percent, percentile, serf, until_all
 

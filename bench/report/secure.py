@@ -1,7 +1,5 @@
 """Renders the section of docs/results/cluster-benchmarks.md on the cost of encryption."""
 
-from __future__ import annotations
-
 from ..harness.lab import Lab, Settings
 from ..harness.record import Run
 from ..harness.stats import Results

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/scale.md on the cost of signatures."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from ..harness.sections import replace_section
 from .tables import figure, made, reflow

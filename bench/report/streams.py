@@ -1,7 +1,5 @@
 """Renders the section of docs/results/workload-benchmarks.md on the throughput of one TCP stream."""
 
-from __future__ import annotations
-
 from ..harness.record import Run
 from . import workloads
 from .tables import gaps, made, reflow

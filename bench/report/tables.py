@@ -1,7 +1,5 @@
 """Formats numbers, tables and prose as Markdown for the benchmark pages."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 
 from ..harness import traps

@@ -1,7 +1,5 @@
 """Renders a section of docs/results/benchmarks.md: AppSwitch's overhead per datagram."""
 
-from __future__ import annotations
-
 from ..harness.lab import Lab
 from ..harness.record import Run
 from ..harness.stats import Figure, Results, ratio

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/workload-benchmarks.md on ordinary workloads, and its plot."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from ..harness import traps

@@ -9,8 +9,6 @@ cluster (see the page). Addresses are not its limit: the default range of virtua
 range for the tunnels of a secure cluster has 16 million.
 """
 
-from __future__ import annotations
-
 import argparse
 import datetime
 import json

@@ -1,7 +1,5 @@
 """The scenarios ("scenes") of docs/results/scale.md. Each measures the effect of an event in a cluster."""
 
-from __future__ import annotations
-
 import contextlib
 import math
 import random

@@ -3,8 +3,6 @@
 It times the real code, with the simulator's rows and label, so tests/ must be on the path.
 """
 
-from __future__ import annotations
-
 import hashlib
 import sys
 import time

@@ -1,7 +1,5 @@
 """Runs the workloads, as root: `python -m bench.workloads [--only NAME,…] [--networks NAME,…]`. See harness/page.py."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

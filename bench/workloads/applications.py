@@ -1,7 +1,5 @@
 """The workloads that are whole applications, from Debian's packages: WordPress and Django, each with its database."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Sequence
 from pathlib import Path

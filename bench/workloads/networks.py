@@ -1,7 +1,5 @@
 """The networks that the workloads compare. Each has its own host, which is a namespace linked to an outside."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 from collections.abc import Sequence
 from contextlib import ExitStack

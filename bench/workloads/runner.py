@@ -1,7 +1,5 @@
 """Runs each workload on the networks in turn, and counts the switch's work."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack

@@ -1,7 +1,5 @@
 """The workloads. Each starts its servers on a network, waits until they answer, and returns its client."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

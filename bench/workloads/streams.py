@@ -1,7 +1,5 @@
 """Measures one TCP stream on the workloads' networks, as root: `python -m bench.workloads.streams`."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

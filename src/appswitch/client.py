@@ -8,8 +8,6 @@
 The results are the same documents that commands print with `-o json`. `documents` defines their types.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -18,7 +16,7 @@ from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse
-from typing import Any, TypedDict, TypeVar, Unpack, cast
+from typing import Any, TypedDict, Unpack, cast
 from urllib.parse import quote, urlencode
 
 from appswitch.control import client as control
@@ -28,7 +26,6 @@ from appswitch.switch.api import documents
 
 __all__ = ["ApiError", "Client", "GapWarning", "documents"]
 
-T = TypeVar("T")
 _MAX_ATTEMPTS = 3
 
 
@@ -150,7 +147,7 @@ class Client:
         """
         return self._get_document(list[documents.Flow], "flows", **filters)
 
-    def follow_flows(self, **filters: Unpack[_FlowFilter]) -> Generator[documents.Flow, None, None]:
+    def follow_flows(self, **filters: Unpack[_FlowFilter]) -> Generator[documents.Flow]:
         """Yield new flows as they occur, with the filters of `flows`.
 
         With `seconds` or `limit`, past flows come first. The generator raises `ApiError` when the switch stops or is
@@ -166,7 +163,7 @@ class Client:
         """
         return self._get_document(list[documents.Event], "events", **filters)
 
-    def follow_events(self, **filters: Unpack[_EventFilter]) -> Generator[documents.Event, None, None]:
+    def follow_events(self, **filters: Unpack[_EventFilter]) -> Generator[documents.Event]:
         """Yield new events as they occur, with the filters of `events`.
 
         With `seconds` or `limit`, past events come first. The generator raises `ApiError` when the switch stops or is
@@ -187,14 +184,14 @@ class Client:
         with _as_api_errors(), self._open(path, query or {}) as response:
             return response.read()
 
-    def _get_document(self, _: type[T], path: str, **query: object) -> T:
+    def _get_document[T](self, _: type[T], path: str, **query: object) -> T:
         """Fetch one JSON document of the given type, and issue a GapWarning for each warning in the response."""
         with _as_api_errors(), self._open(f"/v1/{path}", query) as response:
             for message in json.loads(response.getheader(documents.WARNINGS, "[]")):
                 warnings.warn(message, GapWarning, stacklevel=3)
             return cast(T, json.load(response))
 
-    def _stream(self, _: type[T], path: str, **query: object) -> Generator[T, None, None]:
+    def _stream[T](self, _: type[T], path: str, **query: object) -> Generator[T]:
         """Open a stream of documents. The request is sent now, not at the first `next`."""
         with _as_api_errors():
             return _read_stream(self._open(f"/v1/{path}/stream", query, streaming=True))
@@ -214,7 +211,7 @@ class Client:
             sock.settimeout(self._timeout)
             try:
                 sock.connect(run_dir.api)
-            except (FileNotFoundError, ConnectionRefusedError):
+            except FileNotFoundError, ConnectionRefusedError:
                 raise ApiError(f"the switch in {run_dir} has no API yet: run `appswitch up --upgrade`") from None
             connection.sock = sock
             try:
@@ -244,7 +241,7 @@ class Client:
             return connection.run_dir
 
 
-def _read_stream(response: HTTPResponse) -> Generator[Any, None, None]:
+def _read_stream(response: HTTPResponse) -> Generator[Any]:
     """Yield the JSON documents of a stream, one per line. Raises ApiError when the stream ends."""
     with _as_api_errors(), response:
         while (line := response.readline()).endswith(b"\n"):

@@ -20,7 +20,7 @@ class _Signer:
 def _is_signed(public: bytes, purpose: bytes, data: bytes, signature: bytes) -> bool:
     try:
         Ed25519PublicKey.from_public_bytes(public).verify(signature, purpose + data)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

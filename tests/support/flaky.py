@@ -62,7 +62,7 @@ class _Flaky:
         self._file.write_text("\n".join(f"FLAKY {report.nodeid}\n{_told(report)}\n" for report in self._found))
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)  # below all that pytest itself tells
-    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> Generator[None, None, None]:
+    def pytest_terminal_summary(self, terminalreporter: pytest.TerminalReporter) -> Generator[None]:
         yield
         if self._found:
             terminalreporter.section("flaky: failed, then passed alone", yellow=True)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from appswitch.control.paths import RunDir
 from appswitch.switch.settings.cluster import default_host_name_in
@@ -28,8 +28,6 @@ from .needs import need, writable_sysctls
 from .offline import CLONE_NEWNET, CURRENT_NAMESPACE, system_call
 from .program import DEADLINE, Program, wait_until
 from .switch import Row, Switch, watch
-
-T = TypeVar("T")
 
 PATIENCE = 60.0
 """Seconds for what takes gossip several of its periods, such as giving a dead host up; far more than it needs."""
@@ -68,7 +66,7 @@ class Namespace:
             words += [f"--setuid={person.uid}", f"--setgid={person.gid}"]
         return [*words, "--"]
 
-    def call(self, function: Callable[[], T]) -> T:
+    def call[T](self, function: Callable[[], T]) -> T:
         """What a function gives whose thread is in here; sockets that it makes stay in here."""
 
         def inside() -> T:
@@ -383,7 +381,7 @@ class Hosts:
 
         return wait_until(same, different, PATIENCE)[0]
 
-    def at_once(self, do: Callable[[Host], T], hosts: Sequence[Host] | None = None) -> list[T]:
+    def at_once[T](self, do: Callable[[Host], T], hosts: Sequence[Host] | None = None) -> list[T]:
         """Do the same on all hosts, or on some, at the same time; the first error is raised when all have ended."""
         chosen = self._hosts if hosts is None else hosts
         with ThreadPoolExecutor(max(1, len(chosen))) as pool:
@@ -465,7 +463,7 @@ def bridge_of_ports() -> Namespace:
     return namespace
 
 
-def _in_thread(function: Callable[[], T]) -> T:
+def _in_thread[T](function: Callable[[], T]) -> T:
     """What a function gives in a thread of its own: the namespace that it enters is that thread's alone."""
     results: list[T] = []
     errors: list[BaseException] = []

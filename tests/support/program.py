@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, Any, TypeVar
+from typing import IO, Any
 
 from .modes import Person
 
@@ -21,10 +21,8 @@ GRACE = 10.0
 POLL = 0.02
 """Seconds between two looks at something that announces itself in no other way."""
 
-T = TypeVar("T")
 
-
-def wait_until(look: Callable[[], T | None], what: Callable[[], str], timeout: float = DEADLINE) -> T:
+def wait_until[T](look: Callable[[], T | None], what: Callable[[], str], timeout: float = DEADLINE) -> T:
     """The first true value that `look` returns; AssertionError that says `what` after `timeout` seconds."""
     began = time.monotonic()
     while True:
@@ -158,7 +156,7 @@ class Program:
             return
         try:
             os.killpg(self.pid, number)
-        except (ProcessLookupError, PermissionError):
+        except ProcessLookupError, PermissionError:
             # Not a group leader (the caller asked for a session of its own, or the group is gone).
             if self.returncode is None:
                 self.process.send_signal(number)

@@ -27,7 +27,7 @@ from .program import DEADLINE, Program, wait_until
 
 Row = dict[str, Any]
 
-open_switches: list["Switch"] = []
+open_switches: list[Switch] = []
 """Those that have not been closed."""
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

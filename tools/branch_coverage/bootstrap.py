@@ -23,6 +23,6 @@ def map_flags(path: str, size: int) -> object:
             posix.close(duplicate)
         finally:
             posix.close(fd)
-    except (ImportError, OSError):
+    except ImportError, OSError:
         return bytearray(size)
     return flags

@@ -3,8 +3,6 @@
 An input that raises is saved as crash-… in the current directory. Pass that file instead of SECONDS to reproduce it.
 """
 
-from __future__ import annotations
-
 import sys
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 Some targets also sign their input, because a member can sign anything.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib

@@ -4,8 +4,6 @@ Each target feeds one parser of external input, allows only that parser's own er
 stays within limits and survives a round trip.
 """
 
-from __future__ import annotations
-
 import base64
 import functools
 import hashlib
@@ -311,7 +309,7 @@ def key_ring(data: bytes) -> None:
     """Fuzz the JSON document that holds the cluster's keys."""
     try:
         document = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return
     with suppress(ValueError):
         found = ring.Ring.of(document)

@@ -72,4 +72,4 @@ class Results:
             duration = str(timedelta(seconds=result.seconds)) if result.seconds else ""
             rows.append((check.name, result.outcome, result.commit, result.date, duration))
         widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-        return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
+        return "\n".join("  ".join(map(str.ljust, row, widths, strict=True)).rstrip() for row in rows)

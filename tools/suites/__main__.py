@@ -5,8 +5,6 @@ Exit status: 1 when a test that passes natively fails under AppSwitch and is not
 Skipped tests (other systems, missing modules, too little memory) are not counted.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Compares a module's native and AppSwitch outcomes, and reruns unexpected differences on both sides."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 
 from .exceptions import reasons

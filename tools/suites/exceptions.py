@@ -1,7 +1,5 @@
 """CPython tests that pass natively but cannot pass under AppSwitch. docs/reference/differences.md has the reasons."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 EPIPE = "After the peer's close, the first send gives `EPIPE`, whereas with TCP only the second does."

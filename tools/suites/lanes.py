@@ -1,7 +1,5 @@
 """Runs CPython's test modules as a given user, either natively or under a switch over one of the transports."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import shutil

@@ -1,7 +1,5 @@
 """Lists the CPython test modules to run, and the tests to exclude both natively and under AppSwitch."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 PYTHON = "/usr/bin/python3.11"

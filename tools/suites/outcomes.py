@@ -1,7 +1,5 @@
 """Reads and writes the outcomes of tests, and finds those that differ between native and AppSwitch runs."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass

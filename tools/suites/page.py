@@ -1,7 +1,5 @@
 """Reports results: as a section of docs/results/compatibility.md, and as a summary on standard output."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Renders the section of docs/results/compatibility.md about CPython's tests. It does no I/O."""
 
-from __future__ import annotations
-
 import textwrap
 from collections.abc import Mapping, Sequence
 

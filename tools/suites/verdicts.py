@@ -1,18 +1,13 @@
 """Classifies each test whose outcome differs under AppSwitch, using its reruns on both sides. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from .outcomes import ABSENT, Outcome, Outcomes, differences
 
-L = TypeVar("L")
-
 
 @dataclass
-class Judged(Generic[L]):
+class Judged[L]:
     """The results of one module in one lane, compared with the native run.
 
     `listed` are the known failures. `fickle` tests sometimes fail natively too. `once` tests failed
@@ -29,7 +24,7 @@ class Judged(Generic[L]):
     new: dict[str, Outcome] = field(default_factory=dict)
 
 
-def judge(
+def judge[L](
     lane: L,
     module: str,
     natively: Outcomes,

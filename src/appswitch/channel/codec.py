@@ -5,8 +5,6 @@ them and is not in the JSON: up to 0.2.0 it is the only form. JSON that is too l
 as the last descriptor, and the packet has only `@` and that descriptor's index.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -5,8 +5,6 @@ accepts only root and its own user. A datagram without a pid says only that a pa
 Released runners ignore it.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

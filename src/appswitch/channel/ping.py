@@ -1,7 +1,5 @@
 """Builds the answer with which each process of a switch shows the supervisor that its event loop runs."""
 
-from __future__ import annotations
-
 from appswitch.channel import messages
 from appswitch.linux.process import vitals
 from appswitch.model.switch_health import MIN_FREE_DESCRIPTORS

@@ -4,8 +4,6 @@ The first address depends only on the place of the run directory, so it still le
 and `up` have replaced that directory. Runners and switches up to 0.6.0 know only the second, which has its inode.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import zlib

@@ -4,8 +4,6 @@ It has an abstract address in the host's network namespace, which no sandbox can
 program of that application, and hands the connection to the program.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 

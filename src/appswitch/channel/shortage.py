@@ -1,7 +1,5 @@
 """Lets a process of the switch repair what it has missed while it was out of descriptors."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 

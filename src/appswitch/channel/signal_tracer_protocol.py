@@ -4,8 +4,6 @@ They share a SOCK_SEQPACKET socket pair, the *link*. Neither side blocks on it, 
 is late. Tracers outlive upgrades, so this format may only gain kinds. Unknown kinds are ignored.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import NamedTuple

@@ -1,19 +1,16 @@
 """Helpers with which commands connect to the switch (the per-host daemon) and query it over its control socket."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from appswitch.cli import which_switch
 from appswitch.cli.parsing.options import Values
 from appswitch.control import client, last_failure, paths, sandbox_socket
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest, GetCapabilities
-
-T = TypeVar("T")
+lazy from appswitch.control import silence
 
 _MAX_ATTEMPTS = 3
 #: Seconds after which `check_answering` gives up on a supervisor.
@@ -48,7 +45,6 @@ def ask(values: Values, request: ControlRequest) -> Any:
 
 def check_answering(values: Values) -> None:
     """Raise SwitchError with the cause if the supervisor is silent, sooner than a query would time out."""
-    from appswitch.control import silence  # imported late, because most commands do not need it
 
     with connect_switch(values) as connection, suppress(client.Refused, client.Disconnected):
         pid = silence.supervisor_pid(connection.run_dir)
@@ -80,7 +76,7 @@ def ask_for_json(values: Values, request: ControlRequest) -> str:
     return _with_retries(values, lambda connection: connection.request_json(request))
 
 
-def _with_retries(values: Values, send: Callable[[client.ControlConnection], T]) -> T:
+def _with_retries[T](values: Values, send: Callable[[client.ControlConnection], T]) -> T:
     for _ in range(_MAX_ATTEMPTS):
         try:
             with connect_switch(values) as connection:

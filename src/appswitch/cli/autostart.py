@@ -4,8 +4,6 @@ Other programs will depend on that switch, so it must not stop with the caller's
 limits. It gets a systemd scope or a cgroup of its own where possible. Otherwise the user is warned.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import shutil

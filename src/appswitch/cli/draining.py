@@ -3,8 +3,6 @@
 A drained program gets no new connections. A part is one entry of an application file, and is written `shop/api`.
 """
 
-from __future__ import annotations
-
 from appswitch.cli.ask import ask
 from appswitch.cli.fanout import Fanout
 from appswitch.cli.output.formatting import Row, report

@@ -1,7 +1,5 @@
 """Sends one control request to several hosts of the cluster, and collects the failures. Used by `tag` and `drain`."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.cli.ask import ask

@@ -4,8 +4,6 @@ The keys that exist when a command starts are *exposed*. It is done once none of
 them. Commands on one host take turns, so that all that have waited share one replacement.
 """
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Tells whether a run directory is removed when its user logs out."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import subprocess
@@ -40,7 +38,7 @@ def _is_kept_by_session(run_dir: str) -> bool:
         return False
     try:
         shown = subprocess.run(["loginctl", "show-session"], input=b"", capture_output=True, timeout=_LOGIND_TIMEOUT)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False
     return spares_processes(os.fsdecode(shown.stdout))
 

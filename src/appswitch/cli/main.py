@@ -1,7 +1,5 @@
 """The entry point of `appswitch`, which runs a command and reports any failure, and the commands' print functions."""
 
-from __future__ import annotations
-
 import errno
 import io
 import os
@@ -17,6 +15,8 @@ from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
 from appswitch.text import diagnostics
+lazy from appswitch.cli.parsing import catalog, help, hints
+lazy from appswitch.switch.settings.spec import SETTINGS
 
 #: The summary of each command. The module of the same name in `commands/` defines its `COMMAND`.
 COMMANDS = {
@@ -73,7 +73,6 @@ _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART"
 
 def _help(command: Command | None, *, is_short: bool) -> int:
     """Print the help of a command, or with None that of `appswitch`."""
-    from appswitch.cli.parsing import help  # imported late, to keep the start of `run` fast
 
     if is_short:
         return print_result(help.short_overview(COMMANDS) if command is None else help.short_help_text(command))
@@ -90,12 +89,11 @@ def _help_topic(name: str, argv: list[str], wants_help: bool) -> Command | None:
     """Return the command or subcommand whose help is requested, if any, without importing the command's module."""
     if not (wants_help or _help_flags(argv)):
         return None
-    from appswitch.cli.parsing import catalog  # imported late, to keep the start of `run` fast
 
     try:
         command = catalog.describe(name)
         return command.help_topic(argv) if wants_help or options.read(command, argv) is None else None
-    except (UsageError, OSError):  # the command itself reports a mistake, and can show its help too
+    except UsageError, OSError:  # the command itself reports a mistake, and can show its help too
         return None
 
 
@@ -116,8 +114,6 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     if argv[0] == "--version":
         argv[0] = "version"
     if argv[0] not in COMMANDS:
-        from appswitch.cli.parsing import hints  # imported late, to keep the start of `run` fast
-
         return print_stderr(hints.unknown_command_message(argv, COMMANDS), 2)
     failure_code = 125 if argv[0] == "run" else 1  # as with env(1), lower codes of `run` are the program's own
     if sys.platform != "linux" or not arch.SUPPORTED:
@@ -137,8 +133,6 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
             print_stderr(notice)
         return command.main(values)
     except UsageError as error:
-        from appswitch.cli.parsing import hints  # imported late, to keep the start of `run` fast
-
         return print_stderr(hints.usage_message(command, argv[1:], error), command.usage_exit_code)
     except SwitchError as error:
         return print_stderr(str(error), failure_code)
@@ -165,8 +159,6 @@ def _warn_of_unknown_variables(command: Command) -> None:
     """
     names = {name for name in os.environ if name.startswith(VARIABLE_PREFIX)} - _OTHER_VARIABLES
     if names and command.name not in ("run", "completion", "version"):
-        from appswitch.switch.settings.spec import SETTINGS  # imported late, because few users set any
-
         known = _OTHER_VARIABLES | {setting.variable for setting in SETTINGS.values()}
         for name in sorted(names - known):
             suffix = name.removeprefix(VARIABLE_PREFIX)

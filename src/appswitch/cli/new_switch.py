@@ -1,7 +1,5 @@
 """Starts a switch for `appswitch up`. Importing this module loads the code of all the switch's processes."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -1,7 +1,5 @@
 """Waits until the processes of a new or upgraded switch serve, so that `appswitch up` succeeds only if they do."""
 
-from __future__ import annotations
-
 import time
 
 from appswitch.control import client

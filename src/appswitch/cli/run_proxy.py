@@ -1,7 +1,5 @@
 """The part of `appswitch run` that concerns proxies: it reads the password, and reads and removes the variables."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

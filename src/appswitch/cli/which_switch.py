@@ -1,8 +1,7 @@
 """Chooses between root's system-wide switch and a user's own: handles `--switch`, and words the related notices."""
 
-from __future__ import annotations
-
 import os
+lazy import grp
 
 from appswitch.cli.parsing.options import RUN_DIR, SWITCH, UsageError, Values
 from appswitch.control import client, paths
@@ -87,12 +86,11 @@ def access_denial(uid: int) -> str:
 
 def _socket_group() -> str | None:
     """Return the name of the group whose members may use root's switch, if there is one."""
-    import grp  # imported late, because most runs do not need it
 
     try:
         gid = os.stat(RunDir(paths.SYSTEM_RUN_DIR).control).st_gid
         return grp.getgrgid(gid).gr_name if gid else None
-    except (OSError, KeyError):
+    except OSError, KeyError:
         return None
 
 

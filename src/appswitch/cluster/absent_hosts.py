@@ -4,8 +4,6 @@ A host is *absent* if it was saved before this router started, and has not been 
 member. After a day of failure or absence, a host is *missing*: it is no member any more, but is still retried.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Sequence
 
 from appswitch.gossip.member import Member, MemberState

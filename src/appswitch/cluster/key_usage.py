@@ -7,8 +7,6 @@ host's count is therefore never below the true sum, and includes the packets of 
 A key is due for rotation when its count reaches half of that limit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 
 #: The limit of NIST SP 800-38D, 8.3.

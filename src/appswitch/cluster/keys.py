@@ -1,8 +1,9 @@
 """Derives one key for each purpose from a cluster's secret (HKDF with SHA-256, RFC 5869)."""
 
-from __future__ import annotations
-
 import secrets
+
+lazy from cryptography.hazmat.primitives.hashes import SHA256
+lazy from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 #: The size of a new secret and of each derived key, in bytes.
 SIZE = 32
@@ -17,8 +18,5 @@ def new_secret() -> bytes:
 
 
 def derive(secret: bytes, purpose: bytes) -> bytes:
-    # Imported lazily, because it takes 8 MB and only cluster members need it.
-    from cryptography.hazmat.primitives.hashes import SHA256
-    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
     return HKDF(SHA256(), SIZE, None, purpose).derive(secret)

@@ -3,11 +3,9 @@
 Gossip supplies each `Member`. The `mirror` has what other hosts have replicated to this one, such as program counts.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from appswitch.gossip import tags
 from appswitch.gossip.member import Member, MemberState
@@ -15,9 +13,7 @@ from appswitch.linux.events import clock
 from appswitch.model.telemetry import event
 from appswitch.table.store import Table
 from appswitch.table.telemetry import events
-
-if TYPE_CHECKING:
-    from appswitch.cluster.mirror import LastSeen, Mirror
+lazy from appswitch.cluster.mirror import LastSeen, Mirror
 
 #: The gossip tag that holds a member's version of AppSwitch.
 VERSION = "appswitch"

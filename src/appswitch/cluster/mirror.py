@@ -6,8 +6,6 @@ program's hold on a name and virtual IP, a *record* any other small replicated v
 router's starts. *Owners* are the policy's reservations of names and addresses (ownership.py).
 """
 
-from __future__ import annotations
-
 import logging
 from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Mapping

@@ -5,8 +5,6 @@ host can impersonate a service. A row is a service, a *claim* (a program's hold 
 a gateway, a port published on gateways, or an *engine namespace* (a container's network namespace, which root claims).
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any

@@ -8,8 +8,6 @@ policy-syncing, ""      True while the host carries no cluster traffic (`router.
 policy-piece, "ID/N"    bytes: piece N of a version that the host offers
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 

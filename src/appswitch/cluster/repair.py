@@ -6,8 +6,6 @@ rows. If none arrive for a while, we compare states with it. Only a few such mem
 together, because they already have each other's rows.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Sequence

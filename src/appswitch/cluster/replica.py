@@ -10,8 +10,6 @@ of times. In a secure cluster, each change and state carries the author's signat
 Keys and values are opaque bytes here. rows.py gives them meaning, and wire.py encodes the messages.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol

@@ -6,8 +6,6 @@ in whatever order changes arrive. A removed key stays as a tombstone, a name wit
 away cannot bring it back. Only the latest tombstones are retained, and they stand for all earlier ones, too.
 """
 
-from __future__ import annotations
-
 import base64
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field

@@ -11,8 +11,6 @@ An *incarnation* or *epoch* is a random id of one run of the UDP relay, or of a 
 append to lists, so anything after the known fields is ignored.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import struct

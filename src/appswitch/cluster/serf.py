@@ -1,7 +1,5 @@
 """Parses the settings with which a host also joins a HashiCorp Serf cluster (--serf, --serf-port, --serf-join)."""
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Mapping

@@ -10,8 +10,6 @@ has. The SHA-256 of the authority's certificate follows the addresses, so that a
 another cluster.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import ipaddress
@@ -107,7 +105,7 @@ def decode(text: str) -> Token:
         token = _read(data)
         if encode(token) != text:
             raise ValueError
-    except (ValueError, IndexError, struct.error):
+    except ValueError, IndexError, struct.error:
         raise TokenError("the token is malformed: print a new one with `appswitch token`") from None
     return token
 

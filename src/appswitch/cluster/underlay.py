@@ -1,7 +1,5 @@
 """Chooses which of this host's real addresses the other hosts of the cluster use to reach it."""
 
-from __future__ import annotations
-
 import ipaddress
 import socket
 from collections.abc import Iterable, Sequence

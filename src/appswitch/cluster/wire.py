@@ -9,8 +9,6 @@ states   [[host, epoch, seq, [[key, value], ...] | nil], ...]  in a push/pull, o
 version  epoch and seq, 8 bytes each, big-endian, so that later versions compare as larger
 """
 
-from __future__ import annotations
-
 import struct
 from typing import Any
 

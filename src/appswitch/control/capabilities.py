@@ -4,8 +4,6 @@ The switch may be older than the command, and it ignores unknown options. It ann
 `status`. Their names are in `model.capabilities`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 

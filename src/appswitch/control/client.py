@@ -3,8 +3,6 @@
 It uses only the standard library, because `appswitch run` imports it.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct
@@ -16,6 +14,9 @@ from appswitch.control import capabilities, paths, sandbox_socket, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.wire import ControlRequest, GetCapabilities
+lazy from appswitch.control import silence
+lazy from appswitch.control.requests import GetStatus
+lazy from appswitch.text.documents import indented
 
 #: The timeout of each reply, in seconds.
 TIMEOUT = 20.0
@@ -69,7 +70,6 @@ class ControlConnection:
 
     def request_json(self, request: ControlRequest) -> str:
         """Like `request`, but return only the result, as JSON text with an indent of two."""
-        from appswitch.text.documents import indented  # imported late, because `run` does not need it
 
         body = self._exchange(request.message() | {"indented": True}, ())
         text = wire.result_text(body)
@@ -227,8 +227,6 @@ def _capability_status(run_dir: RunDir) -> wire.Message:
     try:
         reply = request(run_dir, GetCapabilities())  # cheaper than `status`, which forks
     except Unsupported:
-        from appswitch.control.requests import GetStatus  # only a switch up to 0.2.0 needs it
-
         reply = request(run_dir, GetStatus())
     status: wire.Message = reply["result"]
     return status
@@ -273,7 +271,6 @@ def run_dir_for(option: str | None, environ: Mapping[str, str], uid: int) -> Run
 
 
 def _timeout_error(run_dir: RunDir) -> SwitchError:
-    from appswitch.control import silence  # imported late, because `run` rarely needs it
 
     if cause := silence.cause(run_dir):
         return TimedOut(f"the switch in {run_dir} does not answer; {cause}")

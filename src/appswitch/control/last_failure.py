@@ -1,7 +1,5 @@
 """Stores why a switch stopped by itself, in RUN_DIR.failure, so that commands can report it until the next starts."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Adds display fields to the switch's query results. The command line and the HTTP API share this, so they agree."""
 
-from __future__ import annotations
-
 import pwd
 import shlex
 from typing import Any

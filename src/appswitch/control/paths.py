@@ -14,8 +14,6 @@ In a shell without XDG_RUNTIME_DIR, commands also look in /run/user/UID/appswitc
 they find the switch of a login session.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from collections.abc import Mapping

@@ -5,21 +5,17 @@ so keep the names of fields, and give a new field a default. The three requests 
 `wire.py`, so that starting a program does not import this module.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import Annotated, Any, Literal
 
 from appswitch.control.wire import AttachDescriptors as AttachDescriptors
 from appswitch.control.wire import ControlRequest as ControlRequest
 from appswitch.control.wire import GetCapabilities as GetCapabilities
 from appswitch.control.wire import RegisterProgram as RegisterProgram
 from appswitch.model.marks import DEFAULT_GRACE
-
-if TYPE_CHECKING:  # only the switch evaluates the annotations, and commands start faster without these modules
-    from appswitch.model.routing import cluster_ip
-    from appswitch.model.serving import draining
-    from appswitch.model.telemetry import event, flow
+lazy from appswitch.model.routing import cluster_ip
+lazy from appswitch.model.serving import draining
+lazy from appswitch.model.telemetry import event, flow
 
 # A pair of numbers is an inclusive range, and a frozenset lists the valid values.
 Seconds = Annotated[float, (0, 10**12)]

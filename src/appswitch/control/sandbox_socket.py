@@ -4,13 +4,12 @@ It has an abstract address (unix(7)) in the program's own network namespace, so 
 can reach it. The protocol is that of the control socket, but the switch answers only a few requests there.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Mapping
 
 from appswitch.model.sandbox.environment import MARKER
+lazy from appswitch.launch.confine import is_nested
 
 ADDRESS = b"\0appswitch-sandbox"
 #: The socket's kind among the descriptors that `run` hands to the switch.
@@ -29,6 +28,5 @@ def is_inside(environ: Mapping[str, str]) -> bool:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
         if sock.connect_ex(ADDRESS) not in (0, errno.EAGAIN):  # EAGAIN means that its queue is full
             return False
-    from appswitch.launch.confine import is_nested  # imported late, because few commands get here
 
     return is_nested()  # in the host's namespace, any user could listen at the address

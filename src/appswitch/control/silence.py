@@ -1,7 +1,5 @@
 """Explains why a switch does not answer. Its supervisor cannot say so itself, so this inspects it from outside."""
 
-from __future__ import annotations
-
 from appswitch.control.paths import RunDir
 from appswitch.linux.process import procfs, vitals
 from appswitch.model import switch_health

@@ -4,8 +4,6 @@ HOME and XDG_STATE_HOME choose the state home, so cron or `su` may have another 
 uses one therefore records it in places that depend on neither: the run directory, and the account's own state home.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import pwd

@@ -3,22 +3,15 @@
 This module checks types and ranges. Handlers check only what depends on the switch's state or on a value's meaning.
 """
 
-from __future__ import annotations
-
 from functools import cache
 from typing import get_type_hints
 
 from appswitch.control import requests, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
-from appswitch.model.routing import cluster_ip
-from appswitch.model.serving import draining
-from appswitch.model.telemetry import event, flow
 from appswitch.text.annotated import Schema, schema_of
 
 TYPES: dict[str, type[ControlRequest]] = {kind.op: kind for kind in vars(requests).values() if hasattr(kind, "op")}
-#: The modules that `requests.py` names in annotations, but does not import.
-_MODULES = {"cluster_ip": cluster_ip, "draining": draining, "event": event, "flow": flow}
 
 
 def parse(message: wire.Message) -> ControlRequest:
@@ -44,5 +37,5 @@ def malformed(problem: str) -> SwitchError:
 
 @cache
 def _schemas(op: str) -> dict[str, Schema]:
-    hints = get_type_hints(TYPES[op], localns=_MODULES, include_extras=True)
+    hints = get_type_hints(TYPES[op], include_extras=True)
     return {name: schema_of(hint) for name, hint in hints.items() if name != "op"}

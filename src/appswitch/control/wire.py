@@ -6,8 +6,6 @@ unix(7)). Each request gets one reply, without pipelining. The switch's own proc
 This module uses only the standard library, because `appswitch run` imports it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -133,7 +131,7 @@ def decode(body: bytes) -> Message:
     """Decode the bytes after the length. Raises MalformedMessage if they are not one JSON object."""
     try:
         message = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise MalformedMessage("it is not JSON") from None
     if not isinstance(message, dict):
         raise MalformedMessage("it is not a JSON object")

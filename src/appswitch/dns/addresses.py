@@ -1,7 +1,5 @@
 """Reads which addresses a DNS answer gives to the name that was asked for, through any aliases (CNAME)."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.dns import message as dns

@@ -9,8 +9,6 @@ through a gateway. Up to `MAX_QUEUED` further ones wait. Beyond that, those of t
 (`dns_dropped`).
 """
 
-from __future__ import annotations
-
 from collections import Counter, deque
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Turns a query for an alias into one for an outside name, and that name's answer into the alias's, with a CNAME."""
 
-from __future__ import annotations
-
 from appswitch.dns import message as dns
 from appswitch.dns.addresses import expand
 from appswitch.dns.answers import TTL

@@ -11,8 +11,6 @@ All clients get the same answers, except for names that a program waits for (`Wi
 (`WithAliases`). Nothing is cached here.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import math
 import struct

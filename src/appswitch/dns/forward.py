@@ -5,8 +5,6 @@ Each attempt uses a new socket with a port that the kernel picks, and a random i
 connected, so that only that server's datagrams arrive and a refusal is reported immediately.
 """
 
-from __future__ import annotations
-
 import _socket
 import dataclasses
 import secrets

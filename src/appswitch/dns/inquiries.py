@@ -15,8 +15,6 @@ repeats would lengthen that queue, and an early failure would discard the answer
 after one `timeout`, and the inquiry fails after two, as with the C library.
 """
 
-from __future__ import annotations
-
 import itertools
 from collections import Counter
 from collections.abc import Callable, Hashable

@@ -4,11 +4,8 @@ One getaddrinfo() sends A and AAAA queries for the name and for each search doma
 begin with the same label. The lookup has failed if none was answered and no further query follows.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 from appswitch.limits.bounded_dict import BoundedDict
 
@@ -19,8 +16,6 @@ MAX_AGE = 30.0
 #: More queries than one lookup sends: a client that retries without a pause must not postpone the report.
 MAX_QUERIES = 128
 MAX_GROUPS, MAX_NAMES = 1024, 32  # groups in total; failed names, and resolved names, in one group
-
-Client = TypeVar("Client", bound=Hashable)
 
 
 def _within(name: str, stem: str) -> bool:
@@ -55,7 +50,7 @@ class QueryGroup:
         return codes
 
 
-class Lookups(Generic[Client]):
+class Lookups[Client: Hashable]:
     """The lookups in progress. It holds at most MAX_GROUPS groups, and drops the oldest for a new one."""
 
     def __init__(self) -> None:

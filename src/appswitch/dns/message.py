@@ -4,8 +4,6 @@ A query comes from a program that may be hostile. The parser therefore takes lin
 pointer. A query needs none, because its question is the first name. upstream.py reads the answers of servers.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -226,7 +224,7 @@ def truncated(answer: bytes, size: int = 0) -> bytes:
         ident, flags, questions, answers, *others = HEADER.unpack_from(answer)
         end = question(answer).end if questions == 1 else HEADER.size
         all_records = list(records(answer, end, answers + sum(others)))
-    except (struct.error, MalformedDns):
+    except struct.error, MalformedDns:
         return answer
     opts = [answer[record.offset : record.end] for record in all_records if record.rtype == OPT][:1]
     space = size - sum(map(len, opts))

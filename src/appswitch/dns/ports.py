@@ -4,8 +4,6 @@ The list is built in rather than read from /etc/services, because the answer mus
 lack that file. It has the services that clients look up by SRV, and other common ones.
 """
 
-from __future__ import annotations
-
 import re
 
 #: As registered with IANA, except for `matrix` and `minecraft`, which are unregistered but in use.

@@ -1,7 +1,5 @@
 """Reads the host's resolv.conf(5), and composes the one that programs see in its place."""
 
-from __future__ import annotations
-
 import math
 import os
 import re
@@ -68,7 +66,7 @@ def parse_server(text: str) -> Server:
         if port > 65535:
             raise OverflowError("no such port")
         resolved = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
-    except (OSError, OverflowError, UnicodeError):
+    except OSError, OverflowError, UnicodeError:
         raise ValueError(f"{text!r} is not a DNS server's address: write it as 192.0.2.1 or 192.0.2.1:53") from None
     return int(resolved[0][0]), resolved[0][4]
 

@@ -7,8 +7,6 @@ Each lookup of a name with several addresses is forwarded until the order has ch
 `FIXED_AFTER` times. Only then does the cache answer.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

@@ -11,8 +11,6 @@ has two *markers* between our domain and the host's, which only such a search re
 Where the list has no markers, as in the file of a container's engine, the name's own empty answer gets the CNAME.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Hashable, Sequence
 

@@ -12,8 +12,6 @@ the only one that knows the name. Such a lookup waits for the full timeout, unle
 questions in a row unanswered.
 """
 
-from __future__ import annotations
-
 import math
 from itertools import takewhile
 from typing import NamedTuple

@@ -5,8 +5,6 @@ cached for other clients. Answers are cached for their TTL (RFC 2181, 5; RFC 230
 the extra records of one answer are never used for another question. The caller supplies the time.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 

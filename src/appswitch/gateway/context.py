@@ -1,7 +1,5 @@
 """State shared by all parts of the gateway process: the service table, event loop, cluster keys and connections."""
 
-from __future__ import annotations
-
 import _socket
 import logging
 import resource

@@ -5,8 +5,6 @@ A program's host connects to this gateway's egress port and sends an authenticat
 program's socket is non-blocking, the gateway may report success early.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -6,8 +6,6 @@ DENIED by policy, or NOBODY for an unreachable port. The next gateway process re
 ports. Once half of the limit is in use, the relays are asked which conversations belong to closed sockets.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 import time

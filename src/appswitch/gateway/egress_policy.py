@@ -3,8 +3,6 @@
 The program's own host has already applied policy. The gateway applies it again, and also protects its own host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from appswitch.gateway.context import Context

@@ -4,8 +4,6 @@ A publication is a program's request for such a port. The process exits immediat
 control socket. On the handover signal it leaves its ports to the next one, and exits once its connections have ended.
 """
 
-from __future__ import annotations
-
 import gc
 import os
 import select
@@ -141,7 +139,7 @@ class GatewayProcess:
             return
         try:
             message = codec.receive(self._splice_queue)
-        except (BlockingIOError, codec.MissingDescriptors):
+        except BlockingIOError, codec.MissingDescriptors:
             return
         except EOFError:  # the rest of the switch has been killed
             self._loop.forget(self._splice_queue.fileno())

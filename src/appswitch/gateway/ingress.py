@@ -14,8 +14,6 @@ may name a client of either family, so an instance of either keeps the balancer'
 A PROXY header from an address outside `--proxy-protocol` is ordinary data.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -5,8 +5,6 @@ of one run of a relay, and `row.real` its address. A client's first datagram cho
 `saved_clients.py` keeps that choice for the next gateway process.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections import OrderedDict

@@ -3,8 +3,6 @@
 The descriptors are those of the switch's hard limit, and there are 48 pipes of 1 MiB. With both roles, each has half.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import NamedTuple

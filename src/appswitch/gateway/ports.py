@@ -3,8 +3,6 @@
 A publication is a program's request for such a port, and a `Target` is the service behind it.
 """
 
-from __future__ import annotations
-
 import _socket
 import logging
 import os

@@ -4,8 +4,6 @@ A client's instance is saved as a pin. Its address is saved too, because the ins
 sends.
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

@@ -9,8 +9,6 @@ A pair is closed only once its data is delivered. If one socket fails, the other
 An idle pair is never closed, but gets keep-alive probes after 5 minutes.
 """
 
-from __future__ import annotations
-
 import _socket
 import fcntl
 import os

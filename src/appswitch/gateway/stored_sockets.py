@@ -1,7 +1,5 @@
 """Stores copies of the gateway's sockets with the supervisor, so that ports stay open while the gateway restarts."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

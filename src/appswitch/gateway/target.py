@@ -1,7 +1,5 @@
 """Load balancing for a published port: chooses which instances an outside client tries, and in which order."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from functools import partial
 

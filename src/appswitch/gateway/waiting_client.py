@@ -1,7 +1,5 @@
 """Detects that a client disconnects while the gateway is still connecting on its behalf."""
 
-from __future__ import annotations
-
 import _socket
 import select
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """The queue of gossip broadcasts. Each is sent a limited number of times, least sent and largest first (SWIM 4.1)."""
 
-from __future__ import annotations
-
 import bisect
 import math
 from dataclasses import dataclass

@@ -11,8 +11,6 @@ the parts in which they disagree, however much the others change. A member looks
 Only the ack that ends a member's own probe counts, and comparisons have a rate limit, so peers cannot cause much work.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 

@@ -6,8 +6,6 @@ order. Times are seconds of any monotonic clock. A peer's input never makes a me
 input is counted by reason.
 """
 
-from __future__ import annotations
-
 import math
 import random
 from collections.abc import Callable, Sequence

@@ -6,8 +6,6 @@ items themselves if they are few; and so on, one level per round trip. Each comp
 collision does not repeat and an attacker cannot prepare one. sync.py uses this.
 """
 
-from __future__ import annotations
-
 import functools
 import hashlib
 from bisect import bisect_left

@@ -1,7 +1,5 @@
 """What the gossip's logic (core.py) asks node.py to do, in order: send data, or notify the application ("delegate")."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 

@@ -4,8 +4,6 @@ The label identifies the cluster, and a compound packs several messages into one
 Each layer may occur only once, which limits how far a hostile datagram can expand.
 """
 
-from __future__ import annotations
-
 import zlib
 from collections.abc import Sequence
 

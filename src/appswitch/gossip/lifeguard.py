@@ -1,7 +1,5 @@
 """Two Lifeguard extensions of SWIM that prevent false failures: local health (IV.A) and dynamic suspicion (IV.B)."""
 
-from __future__ import annotations
-
 import math
 
 from appswitch.gossip.settings import Timings

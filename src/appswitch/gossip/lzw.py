@@ -1,7 +1,5 @@
 """Decompresses memberlist's LZW (Go's compress/lzw; GIF89a, appendix F): LSB first, 8-bit literals, 9-12 bit codes."""
 
-from __future__ import annotations
-
 from appswitch.gossip.refused import Rejected
 
 _CLEAR, _END = 256, 257

@@ -1,7 +1,5 @@
 """The types that describe a gossip member. Its *incarnation*, a counter that only it raises, orders news about it."""
 
-from __future__ import annotations
-
 import enum
 import functools
 import ipaddress

@@ -8,8 +8,6 @@ Such a verdict counts only as a suspicion, and the member asks the suspect direc
 not disturb hosts that never lost contact, although they may be listed as `suspect` for a moment.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from dataclasses import InitVar, dataclass

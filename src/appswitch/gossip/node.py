@@ -1,7 +1,5 @@
 """Runs a gossip member in an asyncio loop: gives core.py, the protocol's logic, its sockets and timers."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress
@@ -391,7 +389,7 @@ class Node:
                     await self._loop.sock_sendall(connection, answer)
         except Rejected as refused:
             log.debug("a stream was refused: %s", refused)
-        except (OSError, TimeoutError, StreamClosed):
+        except OSError, TimeoutError, StreamClosed:
             self._count("gossip_stream_failed", 1)
         finally:
             self._serving -= 1

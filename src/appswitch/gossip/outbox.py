@@ -3,8 +3,6 @@
 A *burst* sends urgent broadcasts to several members at once, without waiting for the next gossip interval.
 """
 
-from __future__ import annotations
-
 from appswitch.gossip.broadcasts import Broadcasts, transmit_limit
 from appswitch.gossip.effect import Effect, SendDatagram
 from appswitch.gossip.envelope import COMPOUND_HEADER, COMPOUND_PART, MAX_PARTS, Envelope, make_compound

@@ -6,8 +6,6 @@ of these paths ends the probe. The target becomes a suspect if the time runs out
 nack and this member's own health is good.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable
 from dataclasses import InitVar, dataclass, field

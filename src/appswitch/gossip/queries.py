@@ -8,8 +8,6 @@
 Each side acts only on a message with its own fresh nonce, so a recorded message is useless and no clock is needed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import socket

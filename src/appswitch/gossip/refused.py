@@ -1,7 +1,5 @@
 """The gossip's exceptions for rejected input and failed joins."""
 
-from __future__ import annotations
-
 
 class Rejected(Exception):
     """A peer's input was rejected. It is counted as "gossip_" + `reason` (see table/telemetry/counters.py)."""

@@ -5,8 +5,6 @@ members share a key. Together they must seal fewer than 2^32 packets with it (NI
 probability of a repeated nonce below 2^-32. The owner of the keys must ensure that, using `SealingKeys.sealed`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -7,8 +7,6 @@ reachability`), relays responses, and obeys `serf keys`. User events are only re
 In a query's filters, only plain text with `^` and `$` is understood. This member does not vote in name conflicts.
 """
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re
@@ -104,7 +102,7 @@ class SerfProtocol:
         """Merge a peer's user state, and rejoin if it lists this member as having left."""
         clocks, left = _read_state(state)
         self._clock, self._event_clock, self._query_clock = map(
-            max, clocks, (self._clock, self._event_clock, self._query_clock)
+            max, clocks, (self._clock, self._event_clock, self._query_clock), strict=True
         )
         return self._refute_leave() if self._name.encode() in left else []
 

@@ -1,7 +1,5 @@
 """The gossip's settings. Times are in seconds, and the defaults are memberlist's for a LAN unless noted."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

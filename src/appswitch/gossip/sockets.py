@@ -1,7 +1,5 @@
 """The gossip's sockets: a UDP and a TCP listener on one port, and TCP connections for one request and its response."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import ipaddress

@@ -3,8 +3,6 @@
 A peer sends one message and keeps the connection open for the response, so the parser must find the message's end.
 """
 
-from __future__ import annotations
-
 from collections.abc import Generator
 
 import msgpack

@@ -3,8 +3,6 @@
 It returns `Stream` effects, and node.py makes the connections. A *rival* is another live member with our name.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass

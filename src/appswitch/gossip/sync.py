@@ -5,8 +5,6 @@ out, because each member forgets them at a different time. A member that is live
 up as a difference, and both sides then send their entry for it.
 """
 
-from __future__ import annotations
-
 import random
 import struct
 from collections.abc import Mapping, Sequence

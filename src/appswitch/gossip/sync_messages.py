@@ -15,12 +15,10 @@ A member is [name, address, port, meta, incarnation, state, versions], as in a p
 *delegate* is the application that uses the gossip.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import Any
 
 import msgpack
 
@@ -39,7 +37,6 @@ MAX_FETCH = 256
 _FIELDS = (b"Name", b"Addr", b"Port", b"Meta", b"Incarnation", b"State", b"Vsn")
 _NIL = 0xC0  # msgpack's nil
 _CHILDREN = 16
-_T = TypeVar("_T")
 
 
 class _Kind(enum.IntEnum):
@@ -166,7 +163,7 @@ class _Reader:
         if self._scalars.read_array_header() != length:
             raise malformed("not as many fields as it has")
 
-    def _list(self, read: Callable[[], _T], limit: int) -> tuple[_T, ...]:
+    def _list[T](self, read: Callable[[], T], limit: int) -> tuple[T, ...]:
         count = self._scalars.read_array_header()
         if count > limit:
             raise malformed(f"a list of more than {limit}")

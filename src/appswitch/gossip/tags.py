@@ -1,7 +1,5 @@
 """Encodes a member's metadata as tags in Serf's format, which Serf's tools show: 0xff and a msgpack string map."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 import msgpack

@@ -5,8 +5,6 @@ and unknown ones are ignored. Everything from a peer is validated here, once. An
 member raises to refute older messages about itself. The delegate is the application that uses the gossip.
 """
 
-from __future__ import annotations
-
 import enum
 from collections.abc import Callable
 from dataclasses import dataclass

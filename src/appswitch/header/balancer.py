@@ -1,7 +1,5 @@
 """Parses the PROXY header (v1 or v2) of a load balancer in front of a gateway (haproxy's doc/proxy-protocol.txt)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.header import proxy2

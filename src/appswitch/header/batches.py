@@ -3,8 +3,6 @@
 A batch is not part of the wire format (datagram.py): each packet has its own header, counter and MAC.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Iterable
 

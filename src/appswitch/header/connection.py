@@ -7,8 +7,6 @@ it opens the listener, and remembers the counters that it has seen since. An *in
 and its *row* is its entry in the service table. A `Party` describes the client to the policy.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from functools import lru_cache

@@ -22,8 +22,6 @@ and remembers the counters that it has seen since (window.py). Its successor may
 incarnation.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable
 from typing import NamedTuple

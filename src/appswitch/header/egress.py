@@ -5,8 +5,6 @@ BLOCKING or NONBLOCKING. The gateway replies with ACKNOWLEDGED immediately, and 
 After errno 0, the stream belongs to the program. A reply is its code, the length of its text, and the text.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.model.address import ANY

@@ -1,7 +1,5 @@
 """Encodes the CONNECT request to an HTTP proxy, and finds the end of its response (RFC 9110, 9.3.6)."""
 
-from __future__ import annotations
-
 import binascii
 import re
 

@@ -1,7 +1,5 @@
 """The HMAC keys that authenticate the headers of connections and datagrams between hosts."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 For one datagram, hashlib's objects cost about as much as the hash. The core uses them if this finds nothing.
 """
 
-from __future__ import annotations
-
 import ctypes
 import functools
 import hashlib
@@ -32,7 +30,7 @@ def _load() -> ctypes.CDLL | None:
     try:
         library = ctypes.CDLL(getattr(importlib.import_module("_hashlib"), "__file__", None))
         library.SHA256_Final(digest, ctypes.create_string_buffer(_context(library, b"test")))
-    except (ImportError, OSError, AttributeError):  # for example, OpenSSL is linked statically
+    except ImportError, OSError, AttributeError:  # for example, OpenSSL is linked statically
         return None
     return library if digest.raw == hashlib.sha256(b"test").digest() else None
 

@@ -4,8 +4,6 @@ Each part is a complete datagram (datagram.py) with the original's fields, excep
 half of the payload, and its own counter. The second part's counter is the first's plus one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

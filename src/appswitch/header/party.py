@@ -1,7 +1,5 @@
 """Encodes a client's policy attributes (its `Party`) for the headers between hosts. Its tags have a separate field."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 import msgpack
@@ -28,7 +26,7 @@ def parse_party(data: bytes, tags: Tags) -> Party:
     """Decode an authenticated header's attributes. Later versions may append more. Outsiders have only an address."""
     try:
         outside, address, uid, name, user, host, *_ = msgpack.unpackb(data[:MAX_PARTY_SIZE])
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise MalformedHeader("a client's attributes that cannot be read") from None
     if not (
         isinstance(outside, bool)

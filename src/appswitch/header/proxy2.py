@@ -3,8 +3,6 @@
 Addresses have 16 bytes, as in the service table. IPv4 addresses are IPv4-mapped.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

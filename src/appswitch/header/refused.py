@@ -1,7 +1,5 @@
 """The reasons for rejecting the header of a connection or datagram from another host, with their likely causes."""
 
-from __future__ import annotations
-
 
 class HeaderRefused(Exception):
     """A header was rejected. `reason` is one word for counters and log lines."""

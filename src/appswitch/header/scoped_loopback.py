@@ -5,8 +5,6 @@ four bytes of the loopback address. It is link-local, so it is nobody's virtual 
 they have no receiver.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from appswitch.model.address import LOOPBACK6, MAPPED, is_loopback

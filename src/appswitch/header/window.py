@@ -7,8 +7,6 @@ A connect that the kernel holds back may be overtaken by any number of later one
 keep their *gaps*: the unused counters that have left a window. Only the process that moved the window knows them.
 """
 
-from __future__ import annotations
-
 import struct
 
 from appswitch.limits.bounded_dict import BoundedDict

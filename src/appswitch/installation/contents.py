@@ -1,7 +1,5 @@
 """Lists what a running switch or runner may load after its start, and finds those files."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,5 @@
 """The import hook that gives a process only modules of the version that it has pinned."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import sys

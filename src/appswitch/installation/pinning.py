@@ -1,12 +1,11 @@
 """Pins the installation for this process and those that it forks, and tells whether the one on disk still matches."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Collection, Iterable
 from contextlib import suppress
 from pathlib import Path
+lazy import ctypes
 
 from appswitch.installation import contents, snapshot
 from appswitch.installation.importer import PinnedFinder
@@ -38,7 +37,6 @@ def _load_private_libraries(standard_modules: Iterable[str]) -> None:
     """Load the libraries of these modules now if Python has its own, as conda's does. They are deleted with it."""
     if sys.base_prefix == "/usr" or not os.path.exists(f"{sys.base_prefix}/lib/libssl.so"):
         return
-    import ctypes
 
     for path in standard_modules:
         if not path.endswith(".py"):

@@ -3,8 +3,6 @@
 The script starts programs faster than `python -m appswitch` does, and only it gets AppSwitch's AppArmor profile.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable

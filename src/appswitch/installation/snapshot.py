@@ -4,8 +4,6 @@ Copies go into an *archive*, a file without a name. A compiled extension is larg
 its own, so it is held open instead. That preserves it unless it is overwritten in place, which installers do not do.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os

@@ -4,13 +4,10 @@ No program can reach nscd(8), whose socket also resolves hosts, and a sandbox re
 a program has no home folder, and ssh refuses to start. native/launcher/accounts.c does the same in C, for nscd.
 """
 
-from __future__ import annotations
-
 import os
-
-TYPE_CHECKING = False  # `collections` is slow to import
-if TYPE_CHECKING:
-    from collections.abc import Sequence
+lazy import grp
+lazy import pwd
+lazy from collections.abc import Sequence
 
 PASSWD, GROUP = "/etc/passwd", "/etc/group"
 NSCD_SOCKET = "/var/run/nscd/socket"
@@ -48,7 +45,6 @@ def _unlisted(path: str, numbers: Sequence[int]) -> list[int]:
 
 
 def _user_line(uid: int) -> bytes:
-    import pwd  # imported late, because most users are in the file
 
     try:
         user = pwd.getpwuid(uid)
@@ -58,7 +54,6 @@ def _user_line(uid: int) -> bytes:
 
 
 def _group_line(gid: int) -> bytes:
-    import grp  # imported late, because most groups are in the file
 
     try:
         group = grp.getgrgid(gid)

@@ -1,7 +1,5 @@
 """Reads the files that an allow list names as `@FILE`. They have entries, and comments that start with #."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable
 

@@ -5,8 +5,6 @@ program's user, namespaces, control group, limits and filters, and the switch it
 requests each run over a socket. The runner exits when the program's last other process has exited.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -24,6 +24,8 @@ from appswitch.linux.isolation import landlock, program_cgroup
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.syscalls import seccomp
+lazy from appswitch.launch import ptrace_filter
+lazy from appswitch.linux.host import privileges
 
 _is_environment_replaced = False
 
@@ -72,7 +74,6 @@ def ptrace_filter_for(generator: str, *, sandbox: bool = False) -> bytes | None:
         ) from None
     if intercepted is None and generator == "auto":
         return None
-    from appswitch.launch import ptrace_filter  # imported late, because few programs need it
 
     return ptrace_filter.build(intercepted or (), sandbox=sandbox, raw_icmp=os.geteuid() == 0)
 
@@ -126,7 +127,6 @@ def _explain(error: namespace_setup.SetupError) -> str:
     """Return the error's message. For a permission error, list every missing privilege, not only this step's."""
     if error.errno not in (errno.EPERM, errno.EACCES):
         return str(error)
-    from appswitch.linux.host import privileges  # imported late, so that a successful start does not wait for it
 
     return privileges.with_remedy(str(error), privileges.current())
 

@@ -7,8 +7,6 @@ The report ends after 100 destinations, or when the program's first process exit
 raw mode, as full-screen programs and line editors do, the lines wait, so that they do not overwrite its display.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

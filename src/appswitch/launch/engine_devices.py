@@ -4,8 +4,6 @@ The device that leads to the relay imitates the engine's first device. Each furt
 macvlan device on top of it, so that the relay needs only one descriptor, and picks the device by its MAC address.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Collection, Sequence

@@ -3,8 +3,6 @@
 It precedes the rest of the filter, and passes on every call that it does not trap.
 """
 
-from __future__ import annotations
-
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
 from appswitch.linux.bpf.classic import NOTIFY, FilterAssembler
 

@@ -1,15 +1,10 @@
 """Finds a program and executes it in this process, as execvp(3) does. It imports almost nothing, for a fast start."""
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import errno
 import os
-
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
-    from typing import NoReturn
+lazy from collections.abc import Mapping, Sequence
+lazy from typing import NoReturn
 
 #: The exit codes of `appswitch run` itself, as those of env(1).
 EXIT_FAILURE = 125

@@ -4,8 +4,6 @@ All other calls run natively and pay only for passing the filter. They include r
 fork, poll, epoll_wait, sendfile and splice.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 The switch cannot serve their sockets. So they run, but each call that the main filter traps or guards is refused.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import NamedTuple
 

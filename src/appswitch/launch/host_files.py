@@ -6,8 +6,6 @@ kernel removes such a mount when the host replaces the file beneath it (rename(2
 (switch/supervisor/programs/host_files_renewal.py).
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.launch import accounts, nsswitch

@@ -7,8 +7,6 @@ If the switch is down or hangs, the names are removed after 2 seconds. If this p
 with SIGKILL, they stay.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

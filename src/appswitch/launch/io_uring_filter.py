@@ -4,8 +4,6 @@ The kernel never executes the program's io_uring_setup(). Without `--io-uring` t
 that a ring from outside is useless.
 """
 
-from __future__ import annotations
-
 import errno
 
 from appswitch.linux.arch import NUMBERS

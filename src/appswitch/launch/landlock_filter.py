@@ -4,8 +4,6 @@ It traps the calls that make such rules, and protects the resource limit that ma
 (`trap/calls/landlock.py`). It precedes the rest of the filter, and passes on every call that it does not decide.
 """
 
-from __future__ import annotations
-
 import errno
 
 from appswitch.launch import filter_32_bits

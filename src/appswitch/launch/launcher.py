@@ -4,8 +4,6 @@ The launcher handles the common cases of `appswitch run` in C. It is the interpr
 first line is `#!LAUNCHER PYTHON`. In a wheel's installation, `wheel_script.py` writes that line.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from pathlib import Path

@@ -4,8 +4,6 @@ That listener would get the trapped calls, and could let them through. The kerne
 but not under the ptrace generator, nor after the switch has been killed.
 """
 
-from __future__ import annotations
-
 import errno
 
 from appswitch.linux.bpf.classic import ALLOW, FilterAssembler

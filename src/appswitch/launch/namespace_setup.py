@@ -22,6 +22,10 @@ from appswitch.linux.isolation import namespace
 from appswitch.linux.network import device, netlink, rules
 from appswitch.linux.network.ethernet import Interface
 from appswitch.linux.sockets.sockopt import DNS_PORT, LOOPBACK_INDEX
+lazy from appswitch.linux.bpf import foreign_hooks
+lazy from appswitch.linux.isolation import namespace_calls
+lazy from appswitch.model.address import pack, unpack
+lazy from appswitch.model.identity import link_local
 
 #: The device that leads from the program's namespace to the relay.
 DEVICE = "as0"
@@ -247,8 +251,6 @@ def source4(address: str) -> str:
     """Return the address that IPv4 peers see instead of this IPv6 address, or "" for an IPv4 address."""
     if ":" not in address:
         return ""
-    from appswitch.model.address import pack, unpack  # imported late, because most programs have an IPv4 address
-    from appswitch.model.identity import link_local
 
     return unpack(link_local(pack(address)))
 
@@ -257,7 +259,6 @@ def remedy(error: OSError, otherwise: str) -> str:
     """Return the advice for an error: `otherwise`, unless descriptors ran out or a profile refuses the call."""
     if error.errno == errno.EMFILE:
         return "raise the limit of open files (`ulimit -n`)"
-    from appswitch.linux.isolation import namespace_calls  # imported late, so that a successful start does not wait
 
     return namespace_calls.advice_for(error) or otherwise
 
@@ -368,7 +369,6 @@ def _naming_hooks(address: str, port: int) -> Iterator[None]:
     except PermissionError as error:
         if error.errno != errno.EPERM:
             raise
-        from appswitch.linux.bpf import foreign_hooks  # imported late, so that a successful start does not wait for it
 
         explanation = foreign_hooks.explain_bind(ipv6=":" in address)
         raise SetupError(error.errno, f"cannot bind port {port} of {address}, because {explanation}") from None

@@ -4,8 +4,6 @@ Programs cannot ask systemd-resolved, because it knows neither the switch's name
 `files` and `dns` when `resolve` is unavailable, and stay as they are. In the others, those two take its place.
 """
 
-from __future__ import annotations
-
 import os
 
 PATH = "/etc/nsswitch.conf"

@@ -4,8 +4,6 @@ WSL2 installs such a listener for mirrored networking, and Sysbox and LXD do for
 allows only one listener, so `appswitch run` must then use ptrace.
 """
 
-from __future__ import annotations
-
 import errno
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Reads a proxy's password from a file, with the rights of the user who has named that file."""
 
-from __future__ import annotations
-
 import os
 import stat
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Variables may hold secrets. So the switch sends the names and addresses of its p
 answers only with those of them that it finds. native/launcher/peer_names.c does the same in C.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 
 _WORD_BYTES = b"abcdefghijklmnopqrstuvwxyz0123456789_.-"

@@ -4,8 +4,6 @@ Their own errors suggest a broken installation, so `run`, a part's failure repor
 way around. The compiled launcher leaves these commands to Python (native/launcher/program.c).
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Mapping, Sequence
 

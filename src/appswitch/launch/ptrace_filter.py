@@ -4,8 +4,6 @@ The kernel applies the strongest verdict of all filters: TRAP, then a listener's
 listener intercepts therefore need TRAP, whose SIGSYS the tracer catches. All others get TRACE, which needs no signal.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Collection
 

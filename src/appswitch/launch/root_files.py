@@ -5,8 +5,6 @@ those that pass the check outside are copied before the namespace is entered, an
 native/launcher/root_files.c does the same in C.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import stat

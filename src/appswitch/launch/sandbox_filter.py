@@ -3,8 +3,6 @@
 It precedes the main filter, and passes on every call that it does not decide. Landlock covers signals and ptrace.
 """
 
-from __future__ import annotations
-
 import errno
 
 from appswitch.launch import filter_32_bits

@@ -1,7 +1,5 @@
 """Finds the Include directives of an ssh_config(5) file."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 The worker sends it each line through a socket. So the switch never holds the file, whose file system may hang.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -4,8 +4,6 @@ A wheel cannot do that itself: the installer writes the script's first line, and
 the command does it when its owner first runs it. Each installation writes a new script, and uninstalling removes it.
 """
 
-from __future__ import annotations
-
 import base64
 import csv
 import hashlib

@@ -1,17 +1,12 @@
 """A dictionary with a maximum size."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any, TypeVar
-
-K = TypeVar("K")
-V = TypeVar("V")
+from typing import TYPE_CHECKING, Any
 
 _store = dict.__setitem__
 
 
-class BoundedDict(dict[K, V]):
+class BoundedDict[K, V](dict[K, V]):
     """Holds at most `limit` entries. A new key in a full dictionary evicts the entry that was added first.
 
     With `evict_all`, it evicts all entries instead. Choose that for a large cache whose entries are cheap to compute

@@ -1,7 +1,5 @@
 """Divides a limited resource among owners, so that busy ones cannot take all of it."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Hashable
 

@@ -1,7 +1,5 @@
 """Limits the rate of log lines and flow records, so that a port scan or a lasting failure cannot fill the log."""
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 
 INTERVAL = 60.0  # seconds for which a logged line suppresses repeats, and counts against BURST

@@ -1,7 +1,5 @@
 """Constants that depend on the processor architecture: system call numbers and the audit architecture."""
 
-from __future__ import annotations
-
 import os
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """Identifies a folder apart from its path, so that a moved folder can be told from a new one at the same path."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

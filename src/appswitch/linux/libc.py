@@ -3,8 +3,6 @@
 `call` and `syscall` return the C return value. If that is -1, they raise OSError with the call's errno.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 

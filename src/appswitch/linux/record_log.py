@@ -4,8 +4,6 @@ Appending makes no system call. A full file is replaced by a snapshot of the own
 proportional to that state. Each record follows its length in four bytes, and a length of zero ends the log.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -3,18 +3,17 @@
 Every command loads this module under such a Python, so it imports neither `ctypes` nor `signal`.
 """
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # code that must start quickly uses it in place of `signal`
 import fcntl
 import os
 import sys
 
+lazy from appswitch.linux import arch, libc
+
 _MFD_CLOEXEC = 1
 
 
 def _syscall(name: str, *arguments: int | bytes | None) -> int:
-    from appswitch.linux import arch, libc
 
     return libc.syscall(arch.NUMBERS[name], *arguments)
 

@@ -1,7 +1,5 @@
 """Writes files so that they survive a power cut, and reserves disk space before it is needed."""
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 One form for both families gives keys a fixed length, and is exactly what an AF_INET6 socket reports for an IPv4 peer.
 """
 
-from __future__ import annotations
-
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 
 MAPPED = bytes(10) + b"\xff\xff"
@@ -20,7 +18,7 @@ def pack(text: str) -> bytes:
     """Convert an address from text to 16 bytes. Raises ValueError if it is neither IPv4 nor IPv6."""
     try:
         return inet_pton(AF_INET6, text) if ":" in text else MAPPED + inet_pton(AF_INET, text)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise ValueError(f"{text!r} is not an IPv4 or IPv6 address") from None
 
 

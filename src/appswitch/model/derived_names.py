@@ -4,8 +4,6 @@ A program's own name takes precedence in DNS, so such a program would answer in 
 cannot belong to different users. As with one name, the earlier program wins, and root may take any.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection
 

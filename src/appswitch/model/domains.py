@@ -4,10 +4,10 @@ A *pattern* is a name, or `*.NAME`, which matches every name below NAME at any d
 names are lower-case ASCII (A-labels) without a trailing dot.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
+
+lazy import idna
 
 from appswitch.model.address import (
     MAPPED,
@@ -62,7 +62,6 @@ def normalize(text: str) -> str:
 
 def _to_ascii(name: str) -> str:
     """Encode an international name as browsers and curl do. The standard library's codec would turn ß into ss."""
-    import idna
 
     try:
         labels = idna.uts46_remap(name[: 4 * MAX_NAME_LENGTH], std3_rules=False).split(".")

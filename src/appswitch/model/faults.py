@@ -11,8 +11,6 @@ over an address family on which the server does not listen is refused as usual, 
 connection to an IPv4 server at `localhost`, although the client tries both ::1 and 127.0.0.1.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Callable, Collection

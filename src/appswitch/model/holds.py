@@ -15,8 +15,6 @@ Each user of each host has at most `MAX_PER_USER` holds, and all have `MAX_HOLDS
 released early. Reservations for absent hosts are not affected.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from ipaddress import IPv4Network
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """A program's identity (name, virtual IP, tags and user), and the validation of names, addresses and tags."""
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Iterable, Sequence

@@ -9,8 +9,6 @@ have about 2,000 of them on one host. For any further instance, DNS gives the se
 instance.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable

@@ -3,8 +3,6 @@
 It follows from the machine, its hostname, the switch's run directory, and the program's name and `--hostname`.
 """
 
-from __future__ import annotations
-
 import hashlib
 
 from appswitch.model.identity import Identity

@@ -4,8 +4,6 @@ A health check, a drain and an accept queue each impose a state on instances (st
 The mark of a drain also has the progress of a stop. Two further causes impose no state, and name an egress gateway.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple

@@ -5,8 +5,6 @@ needs it, but root's switch reports it unless an [[owner]] entry has decided who
 switch reports a hold (`model.holds`) that hides a real server, whoever has left it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import replace
 from ipaddress import IPv4Network, IPv6Network, ip_address

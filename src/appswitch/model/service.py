@@ -1,7 +1,5 @@
 """One row of the service table: an instance of a service, that is, one listener or UDP port of one program."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from typing import NamedTuple
 

@@ -3,8 +3,6 @@
 A connection to one becomes a CONNECT for its name. The address is a hash of the name, so no restart changes it.
 """
 
-from __future__ import annotations
-
 from appswitch.model.address import MAPPED
 from appswitch.text.digest import sha256
 

@@ -5,8 +5,6 @@ process cures. It is *ready* unless a problem of this host keeps it from serving
 neither.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 

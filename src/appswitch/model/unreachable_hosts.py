@@ -1,7 +1,5 @@
 """Finds the members of a cluster that do not answer. Their programs may still run, but are not in the table."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from typing import Any
 

@@ -6,8 +6,6 @@ names that hash to it. `settle` resolves that, with the same result on every hos
 person on all hosts, as in NFS (RFC 5531, appendix A).
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 import itertools

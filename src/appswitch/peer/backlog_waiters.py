@@ -5,8 +5,6 @@ polls. The others are retried a few at a time, to find those that have given up 
 of waiters therefore take no more processor time than a hundred.
 """
 
-from __future__ import annotations
-
 import itertools
 import resource
 from collections import OrderedDict

@@ -6,8 +6,6 @@ Each worker has its own positions, so equal instances can differ by one connecti
 trapped, so least-connections asks the kernel which are open: at most every 5 ms, and for at most a tenth of the time.
 """
 
-from __future__ import annotations
-
 import socket
 import time
 from collections import Counter

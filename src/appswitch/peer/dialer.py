@@ -13,8 +13,6 @@ An instance that refuses or has no route is left immediately, and one that does 
 following 10 seconds, the silent host is tried last.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import time

@@ -10,8 +10,6 @@ limit of connections, or if no gateway reaches the destination; then all are tri
 each round. A drained gateway keeps its open connections and conversations.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace

@@ -5,8 +5,6 @@ nothing comes. Such gateways are therefore retried in rounds, each twice as long
 if another gateway reaches the destination at its first try.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -5,8 +5,6 @@ The client's worker creates both ends. A program's listener is really a Unix soc
 the kernel's own accept queue, wakes the server as a TCP connection would, and survives a worker's death.
 """
 
-from __future__ import annotations
-
 import _socket
 import fcntl
 import logging

@@ -6,21 +6,18 @@ At most `MAX_WAITING` connections of a process wait for their header. Beyond tha
 (`header_timeout`).
 """
 
-from __future__ import annotations
-
 import _socket
 import select
 import socket
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol
 
 from appswitch.header import proxy2
 from appswitch.header.refused import HeaderRefused, Missing, Timeout, Truncated
 from appswitch.peer.tcp import reset
 from appswitch.table.telemetry.counters import Counters
 
-T = TypeVar("T")
 Callback = Callable[[], None]
 
 #: Seconds. A header that is lost three times arrives after 7 s (RFC 6298).
@@ -40,7 +37,7 @@ class ReaderProcess(Protocol):
 
 
 @dataclass(slots=True, eq=False)
-class Inbound(Generic[T]):
+class Inbound[T]:
     """An accepted connection whose header is being read."""
 
     process: ReaderProcess
@@ -83,7 +80,7 @@ class HeaderReader:
         self.waiting: dict[Inbound[Any], Callback] = {}
         self._groups: dict[int, dict[Inbound[Any], None]] = {}
 
-    def read(self, inbound: Inbound[T]) -> None:
+    def read[T](self, inbound: Inbound[T]) -> None:
         """Read a connection's header. This ends in one call of its `accept` or `rejected`, now or later."""
         try:
             content = inbound.receive()
@@ -96,7 +93,7 @@ class HeaderReader:
             self._stop_waiting(inbound)
             inbound.accept(content)
 
-    def _wait(self, inbound: Inbound[T]) -> None:
+    def _wait[T](self, inbound: Inbound[T]) -> None:
         for waiting, limit in ((self._groups.get(inbound.group, {}), self._group_limit), (self.waiting, self._limit)):
             if len(waiting) >= limit:
                 self._reject(next(iter(waiting)), Timeout("too many connections have incomplete headers"))
@@ -109,14 +106,14 @@ class HeaderReader:
         )
         self._groups.setdefault(inbound.group, {})[inbound] = None
 
-    def _stop_waiting(self, inbound: Inbound[T]) -> None:
+    def _stop_waiting[T](self, inbound: Inbound[T]) -> None:
         if stop := self.waiting.pop(inbound, None):
             stop()
             del self._groups[inbound.group][inbound]
             if not self._groups[inbound.group]:
                 del self._groups[inbound.group]
 
-    def _reject(self, inbound: Inbound[T], refused: HeaderRefused) -> None:
+    def _reject[T](self, inbound: Inbound[T], refused: HeaderRefused) -> None:
         self._stop_waiting(inbound)
         # First, so that it is counted before the peer sees the reset.
         inbound.process.counters.add(f"header_{refused.reason}")

@@ -4,8 +4,6 @@ Connects may use TCP Fast Open, which sends the header as "early data" in the SY
 A `row` is an instance of a service, and `row.real` the address and port at which its host accepts connections to it.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -1,7 +1,5 @@
 """Opens a TCP port of this host at which other hosts reach a program's listener, and keeps its replay protection."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import mmap

@@ -8,8 +8,6 @@ The kernel does not clear these times when it reuses a closed socket's memory fo
 the number of the marked inode, which the new socket does not share.
 """
 
-from __future__ import annotations
-
 import os
 import zlib
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """In a secure cluster, checks a header's client against its source address, which WireGuard ties to one host."""
 
-from __future__ import annotations
-
 from appswitch.header.refused import Unauthenticated
 from appswitch.model.policy.party import Party
 from appswitch.model.secure import tunnel

@@ -1,7 +1,5 @@
 """Non-blocking helpers for the TCP sockets between hosts: connect, send the header, query the state, and reset."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -7,8 +7,6 @@ A client's peer may still be in the accept queue, where no process can reach it.
 byte as a *request*, and the worker that takes the peer from the queue calls `apply_request`.
 """
 
-from __future__ import annotations
-
 import _socket
 import select
 from collections.abc import Callable

@@ -5,8 +5,6 @@ rest on use: `launch.py` puts pytest or its workers under a switch, `outside.py`
 and `report.py` explains failed tests. This module itself must load on every operating system.
 """
 
-from __future__ import annotations
-
 import sys
 from collections.abc import Generator, Iterator
 from contextlib import ExitStack
@@ -49,7 +47,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 
 
 @pytest.hookimpl(hookwrapper=True, tryfirst=True)  # before the output is captured, and coverage starts
-def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> Generator[None, None, None]:
+def pytest_load_initial_conftests(early_config: pytest.Config, args: list[str]) -> Generator[None]:
     options = early_config.known_args_namespace
     if options.appswitch and not turned_off_by(options.no_appswitch):
         _require_linux()

@@ -4,8 +4,6 @@ The report says if a server listens only on its own loopback or on another port,
 worker.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

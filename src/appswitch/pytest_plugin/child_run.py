@@ -6,8 +6,6 @@ of tests once it has read it. So the caller's pytest loads no tests, and returns
     python -m appswitch.pytest_plugin.child_run DESCRIPTOR_OF_THE_INVOCATION
 """
 
-from __future__ import annotations
-
 import json
 import os
 import signal

@@ -4,8 +4,6 @@ That process starts a manager, and then executes `appswitch run`, which executes
 terminal, so debuggers and signals work as usual, and the manager sees it exit.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import socket
@@ -136,7 +134,7 @@ class WorkerLauncher:
         node.workerinput[outside.MAIN_PORTS_KEY] = self._own_ports
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_sessionstart(self) -> Generator[None, Any, None]:
+    def pytest_sessionstart(self) -> Generator[None, Any]:
         if not outside.is_inside() and not self._config.pluginmanager.has_plugin("dsession"):
             raise pytest.UsageError(
                 refusal(

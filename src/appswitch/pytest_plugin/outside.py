@@ -1,7 +1,5 @@
 """Decides what a test may reach outside of its network, from the ini options and its markers, and enforces that."""
 
-from __future__ import annotations
-
 import hashlib
 import mmap
 from collections.abc import Iterable, Sequence

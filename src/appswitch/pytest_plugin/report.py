@@ -1,7 +1,5 @@
 """Adds to the report of a failed test the connections that were denied or failed, and its programs' output."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -42,7 +40,7 @@ class FailureReporter:
             self._offsets = {each: each._output_size() for each in self._started() if isinstance(each, RunningProgram)}
 
     @pytest.hookimpl(hookwrapper=True)
-    def pytest_runtest_makereport(self) -> Generator[None, Any, None]:
+    def pytest_runtest_makereport(self) -> Generator[None, Any]:
         outcome = yield
         if outcome.excinfo is None and (report := outcome.get_result()).failed:
             try:

@@ -3,8 +3,6 @@
 The workers of a run find each other by a file that each puts into its manager's directory.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import signal

@@ -1,7 +1,5 @@
 """Reads the plugin's lists from pytest's configuration. They may have numbers and comments in each of its formats."""
 
-from __future__ import annotations
-
 import re
 import shlex
 import tomllib
@@ -31,7 +29,7 @@ def _value(config: pytest.Config, name: str) -> object:
     written = _toml_table(config).get(name)
     try:
         lines = config.getini(name)
-    except (TypeError, pytest.UsageError):  # in its native TOML tables, pytest accepts only a list of strings
+    except TypeError, pytest.UsageError:  # in its native TOML tables, pytest accepts only a list of strings
         return written
     return lines if lines == written else "\n".join(map(str, lines))
 

@@ -3,8 +3,6 @@
 No method is called for a datagram of a known conversation, or for a DNS query that a cache answers.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol

@@ -4,8 +4,6 @@ A veth pair's packet socket has a limit in bytes. A TAP device limits only the n
 for bursts of short ones. So when long packets pile up there, the relay moves them here and discards the surplus.
 """
 
-from __future__ import annotations
-
 import select
 from collections import deque
 from contextlib import suppress

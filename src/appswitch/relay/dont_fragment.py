@@ -5,8 +5,6 @@ learns the MTU of its path to the outside as it would from a router: its first d
 afterwards the socket gets `EMSGSIZE` and the right `IP_MTU`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 MAX_OPTIONS = 4096

@@ -7,15 +7,13 @@ assigned there are its "engine addresses".
 An address is either packed, as in a packet (4 or 16 bytes), or in table form (16 bytes, with IPv4 mapped into IPv6).
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from appswitch.channel import messages
 from appswitch.launch.namespace_setup import DEVICE
@@ -43,7 +41,6 @@ from appswitch.relay.dont_fragment import DontFragmentOptions
 from appswitch.relay.packets import batches, fragments, packets
 from appswitch.relay.packets.packets import FourTuple, Packet, Reason, packed, table_form
 
-_T = TypeVar("_T")
 _UDP_HEADER_SIZE = 8
 
 
@@ -129,7 +126,7 @@ class RelayProgram:
             for fd in fds:
                 sockets[fd] = socket.socket(fileno=fd)
             os.set_blocking(self.fd, False)
-        except (ValueError, OSError):
+        except ValueError, OSError:
             for fd in (self.fd, *fds):
                 os.close(sockets[fd].detach() if fd in sockets else fd)
             raise
@@ -213,7 +210,7 @@ class RelayProgram:
         """Enter the network from which it reaches the outside: its engine's, or the host's. Raises OSError."""
         return nullcontext() if self.engine_socket is None else other_namespace.of_socket(self.engine_socket.fileno())
 
-    def open_outside(self, create: Callable[[], _T], port: int = 0) -> _T:
+    def open_outside[T](self, create: Callable[[], T], port: int = 0) -> T:
         """Call `create` in `outer_network`, and if firewall rules may check that, as the user of its UDP `port`."""
         if self.engine_socket is None and self.user_at is None:
             return create()

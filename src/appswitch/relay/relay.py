@@ -4,8 +4,6 @@ It has one thread, apart from that of `offload/hub.py`. It exits when the superv
 idle, it sleeps without a timer.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os
@@ -329,7 +327,7 @@ class Relay:
         while budget > 0 and program.fd >= 0:
             try:
                 frame = queue.read()
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 drained = True
                 break
             except OSError as error:

@@ -3,8 +3,6 @@
 They have the same identity. The relay serves the namespace as the oldest, its *owner*. The others wait to succeed it.
 """
 
-from __future__ import annotations
-
 from appswitch.relay.program import RelayProgram
 
 

@@ -1,7 +1,5 @@
 """Lets a burst of datagrams wait at a UDP socket of the relay or the gateway, and counts those that do not fit."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import select

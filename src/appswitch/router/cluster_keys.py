@@ -7,8 +7,6 @@ A key may safely seal only a limited number of packets (cluster/key_usage.py), s
 that. The old one stays in the ring for decryption, so that hosts that were down, and issued join tokens, still work.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Tells the router which sockets of the host belong to programs."""
 
-from __future__ import annotations
-
 import glob
 
 from appswitch.control.paths import RunDir

@@ -4,8 +4,6 @@ A name or an address that may be a real server's is accepted only from the host 
 Otherwise any member could block it on behalf of an owner.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

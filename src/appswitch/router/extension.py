@@ -12,11 +12,9 @@ secure cluster (features/secure) overrides every method. The router asks them in
 The supervisor imports this module too, so it must not load asyncio or the router's components.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, Protocol
 
 from appswitch.channel import messages
 from appswitch.cluster.ring import Ring
@@ -24,9 +22,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.gossip.member import Member
 from appswitch.router.membership import SECURE_UNSUPPORTED, Address, HostAddresses, Membership
 from appswitch.table.store import Table
-
-if TYPE_CHECKING:
-    from appswitch.cluster.mirror import Mirror
+lazy from appswitch.cluster.mirror import Mirror
 
 _NO_SUPPORT = "this switch runs without support for secure clusters"
 

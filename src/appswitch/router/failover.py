@@ -11,8 +11,6 @@ keeps the singleton's connections if other parts of the application ran on that 
 unencrypted cluster can rejoin, so its connections stay.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

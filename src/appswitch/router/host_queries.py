@@ -5,8 +5,6 @@ connections. The receiving router checks the user's permission and passes each r
 It answers only the requests in `other_hosts.OPERATIONS`, with the rights of the user who asks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -98,7 +96,7 @@ class HostQueries:
                     reason = f"host {self._name} got a request that is not for it"
         except wire.MalformedMessage as error:
             reason = str(error)
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return json.dumps(_unreachable_reply("its switch is starting or stopping: try again")).encode()
         return json.dumps(_error_reply(reason)).encode()
 

@@ -3,8 +3,6 @@
 A join is complete only when the cluster's policy is in force on this host, which `PolicyGate` awaits.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno

@@ -5,8 +5,6 @@ that it uses (cluster.rows). A command returns once all live hosts have confirme
 only after every host can decrypt with it. The reply names the hosts that did not confirm.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress

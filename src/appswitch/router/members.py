@@ -6,8 +6,6 @@ Gossip introduces only live members, so commands for all hosts would overlook th
 restart and not seen since. A host is on *standby* if its switch has left the cluster while its programs still run.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress

@@ -8,8 +8,6 @@ Its `peers` and the `missing` hosts are tried without a time limit (retries.py).
 Versions up to 0.2.0 refuse a secure member's file, so that none of them runs that host without the tunnel.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -212,11 +210,11 @@ def load(path: str) -> Membership | None:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{path}, which has the cluster's key, belongs to another user: remove it")
             return _from_file(json.load(file))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise SwitchError(f"cannot read {path}, which has the cluster's key ({error.strerror}): {remedy}") from None
-    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
         raise SwitchError(f"{path}, which has the cluster's key, is damaged: {remedy}") from None
 
 

@@ -6,8 +6,6 @@ A native server takes precedence: it gets the connections to its port, beginning
 A program that opens the port after that server has closed it gets them as soon as other hosts know the program's port.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Callable, Iterable, Sequence

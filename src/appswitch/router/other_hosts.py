@@ -1,7 +1,5 @@
 """Sends control requests to other hosts' switches, through this host's router process (router/host_queries.py)."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Mapping
@@ -106,7 +104,7 @@ def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Host
             message = {"uid": None if uid in (0, os.geteuid()) else uid, "requests": requests}
             wire.send(router, message, limit=wire.REPLY_LIMIT)
             replies = wire.receive(router)
-    except (OSError, wire.MalformedMessage):
+    except OSError, wire.MalformedMessage:
         problem = "it was not asked, because this host's router does not answer: see `appswitch status`"
         return HostAnswers(answers={}, problems=dict.fromkeys(requests, problem), unreached=list(requests))
     return HostAnswers(

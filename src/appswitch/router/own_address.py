@@ -1,7 +1,5 @@
 """Finds the address at which other members reach this host, and follows its changes through netlink notifications."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Callable

@@ -14,8 +14,6 @@ A first join fails if the policy takes longer. On a restarted host that reaches 
 because the other hosts have not got the new policy.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from contextlib import closing, suppress

@@ -9,8 +9,6 @@ A problem takes two facts: those three addresses differ, and a TCP handshake has
 handshake by themselves, so a slow switch cannot cause either. A missing answer proves nothing.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json

@@ -5,8 +5,6 @@ updates within each *epoch* (run of a host's router), and `Repair` decides when 
 the I/O and timers. A *poke* is a datagram in which a local process lists the table keys that it has changed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import math

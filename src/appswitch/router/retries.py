@@ -4,8 +4,6 @@ An attempt is one ping by TCP, which a host can answer even if this one has miss
 exchanged only with a host that has answered.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import Callable, Coroutine, Iterable

@@ -5,8 +5,6 @@ program has died during a long partition, never does. The answer to a probe come
 exact for clients and servers, and whichever version its switch has.
 """
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import Mapping

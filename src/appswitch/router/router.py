@@ -8,8 +8,6 @@ Its `ClusterSecurity` (extension.py) decides who is a member. In a secure cluste
 carries the programs' traffic and gossip.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import logging

@@ -5,8 +5,6 @@ the AppSwitch cluster, whose gossip, keys and rows are never sent there. The Ser
 use a key that others know.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import random

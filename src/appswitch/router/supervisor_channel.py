@@ -1,7 +1,5 @@
 """The router's non-blocking connection to the supervisor, which carries the typed messages of channel/messages.py."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import socket

@@ -3,8 +3,6 @@
 A cluster's range is encoded in its label (its ID), so every host learns it from the join token and saves it.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 

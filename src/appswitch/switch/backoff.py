@@ -1,7 +1,5 @@
 """Decides how long to wait before a process of the switch is restarted, and detects crash loops."""
 
-from __future__ import annotations
-
 import signal
 from collections import deque
 

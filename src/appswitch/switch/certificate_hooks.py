@@ -3,8 +3,6 @@
 supervisor/cluster.py calls this as the host joins and leaves.
 """
 
-from __future__ import annotations
-
 
 class CertificateHooks:
     """The implementation for a cluster with a shared key, whose hosts store nothing but their membership."""

@@ -1,7 +1,5 @@
 """Removes the run directory of a switch that has stopped."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -22,8 +22,6 @@ The keeper process holds a copy of all items, for the next supervisor. The keys 
     end, way                     flags: the switch is stopping ("end"); the supervisor exits for an upgrade ("way")
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from dataclasses import dataclass, field

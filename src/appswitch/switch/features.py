@@ -1,7 +1,5 @@
 """The places at which features attach to a switch. `appswitch.assembly` fills them in."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """Gives this host's programs their instance addresses (`model.instance_address`), and writes those to the table."""
 
-from __future__ import annotations
-
 from appswitch.model import capabilities, instance_address
 from appswitch.model.address import unpack
 from appswitch.model.instance_address import InstanceAddresses

@@ -5,8 +5,6 @@ It forks each supervisor, which thus inherits the state. If the keeper dies, the
 If the supervisor is in a crash loop, the keeper stops the switch.
 """
 
-from __future__ import annotations
-
 import gc
 import json
 import logging

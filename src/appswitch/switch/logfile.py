@@ -3,8 +3,6 @@
 All processes append through stderr. The one that finds the file full rotates it; the others notice the new inode.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

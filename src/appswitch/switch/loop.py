@@ -1,7 +1,5 @@
 """The supervisor's event loop."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Iterable

@@ -3,8 +3,6 @@
 model/outside_claims.py makes the decision.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable, Sequence
 from ipaddress import IPv4Network

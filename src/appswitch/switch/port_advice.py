@@ -4,8 +4,6 @@
 cannot know which port the user meant, so it names all of that worker's. This module does no I/O.
 """
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterable
 

@@ -1,7 +1,5 @@
 """Forks, names, reaps and kills the processes of a switch."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

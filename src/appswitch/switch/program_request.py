@@ -1,7 +1,5 @@
 """Validates a request to register a program: its options (`ProgramSpec`), command line and user. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import lru_cache

@@ -13,8 +13,6 @@ processes that have a port thus hits only workers, which are replaced.
 Each published port counts as up to two of the descriptors that the switch's user has in flight (unix(7)).
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os

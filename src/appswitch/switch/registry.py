@@ -3,8 +3,6 @@
 In a cluster, `hosts` is the service table, which has the valid claims of all hosts. This module writes nothing.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import os

@@ -1,7 +1,5 @@
 """Expands containers' short names in commands: `db` means `db.shop`, of the project `shop`, if that is unambiguous."""
 
-from __future__ import annotations
-
 from appswitch.control.errors import SwitchError
 from appswitch.table.store import Table
 

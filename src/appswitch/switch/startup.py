@@ -3,8 +3,6 @@
 Its first process, the *keeper*, holds the state that must survive a crash, and forks the *supervisor*, which serves.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -6,8 +6,6 @@ There is no warning for a program with `--egress deny` and no published port. Un
 unit's alias, and BPF programs that other tools attach are not seen.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from appswitch.linux.host.systemd_units import Settings

@@ -3,8 +3,6 @@
 That happens at a logout. Such a switch runs until its last program exits, and keeps its ports until then.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import NamedTuple

@@ -6,8 +6,6 @@ which has its virtual IP, and by having started before the record was written.
 The next switch kills the containers among them, so that their engine restarts them.
 """
 
-from __future__ import annotations
-
 import faulthandler
 import json
 import os
@@ -17,11 +15,14 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
+lazy import lmdb
+
 from appswitch.control.paths import RunDir
 from appswitch.linux import storage
 from appswitch.linux.isolation import program_cgroup
 from appswitch.linux.network import proc_net
 from appswitch.linux.process import child, procfs
+lazy from appswitch.table.store import read_programs
 
 #: One program: the `_SAVED_FIELDS`, its network namespace (`net`), and the clock tick when it was recorded (`until`).
 #: A container's row also has the `_CONTAINER_FIELDS`, and `killed` once a switch has decided to kill it. If that must
@@ -170,13 +171,10 @@ def _saved(record: Row) -> Row:
 
 
 def _records(run_dir: RunDir) -> list[Row]:
-    import lmdb  # imported late, so that `appswitch run` does not load it
-
-    from appswitch.table.store import read_programs
 
     try:
         return [_saved(record) for record in read_programs(run_dir.table)]
-    except (lmdb.Error, KeyError, ValueError):
+    except lmdb.Error, KeyError, ValueError:
         return []
 
 
@@ -229,7 +227,7 @@ def _read(run_dir: RunDir) -> list[Row]:
             document = json.load(file)
         rows: list[Row] = document["programs"] if document["boot"] == _boot() else []
         return rows
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return []
 
 

@@ -3,8 +3,6 @@
 A kind is a kind of record (`records.py`), or a constant such as those below.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -13,8 +13,6 @@ If two users take one name or address during a partition, the first keeps it. Th
 unreachable until they are restarted, or the first user's programs end.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress

@@ -3,8 +3,6 @@
 A key is virtual IP, protocol, port, host ID and instance number, so the instances of one service are adjacent.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from dataclasses import fields

@@ -4,8 +4,6 @@ With `--generator kernel`, BPF programs (*hooks*) route connections by maps that
 table. The compiler also writes this file. The hooks trust the maps only until a lease expires.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 import time

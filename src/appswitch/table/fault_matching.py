@@ -1,7 +1,5 @@
 """Finds the injected faults that apply to a client's destination, by gathering every name that leads there."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 

@@ -4,8 +4,6 @@ Each hit is a write transaction, so `--first` is exact across processes, and no 
 imports this module only once `Table.has_faults` is true.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections.abc import Collection, Iterable

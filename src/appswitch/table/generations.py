@@ -3,8 +3,6 @@
 A *generation* is the ID of the LMDB transaction that made the change.
 """
 
-from __future__ import annotations
-
 from typing import Any
 from zlib import crc32
 

@@ -4,8 +4,6 @@ A client sees a held name only if it would see the live one. A container without
 under runc the name of a stopped container is unknown too.
 """
 
-from __future__ import annotations
-
 from appswitch.model.containers.container import Container
 from appswitch.model.holds import Hold
 from appswitch.model.identity import Identity

@@ -4,8 +4,6 @@ A hold is written in the transaction that deletes its claim, so no reader ever f
 deleted, because caches notice only writes. The supervisor deletes those that have expired.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence

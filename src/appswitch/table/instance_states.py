@@ -3,8 +3,6 @@
 The `state` of each row is derived from the marks in the same transaction, so writers of rows need not know them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from typing import Any

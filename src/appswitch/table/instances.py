@@ -3,8 +3,6 @@
 An instance counts only while its program validly claims its name, so conflicts and owners apply as for the name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from appswitch.limits.bounded_dict import BoundedDict

@@ -5,8 +5,6 @@ asks, because a container's name may be scoped by its Compose project or namespa
 some names are hidden from it (`containers/name_visibility.py`). A *claim* is a program's hold on a name and virtual IP.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 

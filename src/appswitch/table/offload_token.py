@@ -5,8 +5,6 @@ token after its transaction, so a change applies at once, even if the relay is b
 its ID, in a file that exists only once a program has made many lookups.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

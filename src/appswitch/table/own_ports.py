@@ -8,8 +8,6 @@ After `app down`, a copy gives up a bound port that `--host-ports` names by its 
 so only if the part that bound the port has been removed from the file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from typing import Any, NamedTuple
 

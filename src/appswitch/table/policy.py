@@ -4,8 +4,6 @@ A policy's *owners* are its [[owner]] entries, which reserve names for users and
 currently have are reserved too (*held*). A *generation* is a number that changes with the data that it covers.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Collection, Sequence
 from functools import cache

@@ -1,7 +1,5 @@
 """Finds out whether a destination stands for a part of a virtual IP (`model.routing.redirect`)."""
 
-from __future__ import annotations
-
 from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, vip_behind

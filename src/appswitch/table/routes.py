@@ -12,11 +12,9 @@ A destination address is one of these:
 TCP uses `Routes.connect`. UDP finds the listeners itself, and then calls `lookup`, `detour` and `decide`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from appswitch.linux.network.routes import is_routed
 from appswitch.model.containers import detours
@@ -38,8 +36,6 @@ from appswitch.table import redirects
 from appswitch.table.containers.neighbour_names import has_only_pods
 from appswitch.table.outside.outside_names import NameDependency, OutsideNames
 from appswitch.table.store import Table
-
-Result = TypeVar("Result", bound=Decision | Translate)
 
 
 class Dependencies(NamedTuple):
@@ -203,7 +199,7 @@ class Routes:
         """Decide for the address itself, without translating it."""
         return self._with_names(route_address, caller, destination, access or self._table.policy.access())[0]
 
-    def _with_names(
+    def _with_names[Result: Decision | Translate](
         self, decide: Callable[[Caller, Lookup, Access], Result], caller: Caller, to: Lookup, access: Access
     ) -> tuple[Result, NameDependency | None]:
         """Decide, with the destination's DNS names if a list or a rule may depend on them. Those that it has stay."""

@@ -5,8 +5,6 @@ So each waiting writer holds a shared lock on the file `turns`, and a large chan
 are open file description locks (fcntl(2)), which the kernel releases when a process dies.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os
@@ -14,14 +12,12 @@ import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 import lmdb
 
 from appswitch.table import offload_token
 from appswitch.table.generations import Generations
-
-T = TypeVar("T")
 
 #: Seconds that a large change sleeps before it checks for waiters. A process that has just slept keeps its processor
 #: for a while. Without the pause it would often be preempted in a transaction, while holding the write lock.
@@ -78,7 +74,7 @@ class TableStorage:
         offload_token.invalidate(self.path)
         self._on_commit()
 
-    def batches(self, items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+    def batches[T](self, items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
         """Yield `items` in batches of `size`, one per transaction. Waiting writers get their turn before each batch."""
         for start in range(0, len(items), size):
             deadline = time.monotonic() + MAX_WAIT

@@ -8,8 +8,6 @@ A host's *relay* is its process that carries UDP. A *generation* is the ID of th
 The file can grow to `MAP_SIZE`. Beyond that, listen() fails, and the counter `faults` grows.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct
@@ -18,7 +16,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import lmdb
 
@@ -66,9 +64,7 @@ from appswitch.table.policy import PolicyTable
 from appswitch.table.storage import TableStorage, put_or_delete, translate_error, with_prefix
 from appswitch.table.telemetry import events
 from appswitch.table.telemetry.denials import Denials
-
-if TYPE_CHECKING:
-    from appswitch.table.faults import FaultTable
+lazy from appswitch.table.faults import FaultTable
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
 #: Rows per transaction in a large write. Other writers wait meanwhile, for about a millisecond.
@@ -181,7 +177,6 @@ class Table:
     @cached_property
     def faults(self) -> FaultTable:
         """The injected faults. Ask `has_faults` first, so that a switch without any does not load their code."""
-        from appswitch.table.faults import FaultTable
 
         return FaultTable(self._storage, self._meta, _FAULTS_UNTIL)
 

@@ -1,7 +1,5 @@
 """The handle of an application (app.toml or a Procfile) in a private network."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Callable, Sequence

@@ -1,7 +1,5 @@
 """Checks the arguments of the testing API at the call, where a wrong one would otherwise fail much later."""
 
-from __future__ import annotations
-
 import signal
 
 from appswitch.features.apps.file.document import STOP_SIGNALS, stop_signal_named

@@ -3,8 +3,6 @@
 python -m appswitch.testing.entry [OPTION OF `appswitch run`]... -- CMD [ARG]...
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

@@ -1,7 +1,5 @@
 """The handle of an injected fault."""
 
-from __future__ import annotations
-
 import warnings
 from typing import Self
 

@@ -3,8 +3,6 @@
 Each request is a call of one of its methods, in a thread of its own. It ends when the owner asks it to, or exits.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

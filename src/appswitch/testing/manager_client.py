@@ -9,8 +9,6 @@ The manager's directory is removed when it ends, and has these entries:
     private/worker-RUN      the name of the xdist worker that owns the network
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os
@@ -55,7 +53,7 @@ class ManagerClient:
                 sock.connect(self.socket_path)
                 wire.send(sock, {"op": op, "arguments": arguments}, fds)
                 reply = wire.receive(sock)
-        except (ConnectionError, FileNotFoundError):
+        except ConnectionError, FileNotFoundError:
             raise SwitchError(f"the network in {self.directory} has ended: create a new one") from None
         except wire.MalformedMessage:
             raise SwitchError("the command and its environment are too large: pass data in a file") from None
@@ -75,7 +73,7 @@ class ManagerClient:
                 exits = select.poll()
                 exits.register(reaper, select.POLLIN)
                 exits.poll()
-        except (SwitchError, ProcessLookupError):
+        except SwitchError, ProcessLookupError:
             pass  # it has already ended
 
 

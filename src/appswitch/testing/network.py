@@ -1,7 +1,5 @@
 """`Network`, a private switch with the programs, applications, policy and faults that a test puts into it."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

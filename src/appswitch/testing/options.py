@@ -1,7 +1,5 @@
 """The options of `appswitch run` as keyword arguments, and the command lines that they become."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Mapping, Sequence

@@ -1,7 +1,5 @@
 """The package's names on systems other than Linux, so that a conftest.py that imports them still loads there."""
 
-from __future__ import annotations
-
 from appswitch.control.errors import SwitchError
 
 

@@ -1,7 +1,5 @@
 """The handle of a program in a private network, which works like `subprocess.Popen`."""
 
-from __future__ import annotations
-
 import io
 import os
 import shlex

@@ -1,7 +1,5 @@
 """Waits until a program is ready. It asks the switch, so the program sees no connection and no fault counts a hit."""
 
-from __future__ import annotations
-
 import shlex
 import subprocess
 from contextlib import suppress

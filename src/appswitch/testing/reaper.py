@@ -6,8 +6,6 @@ owner, so a test that waits for all of its children does not wait for it.
     python -m appswitch.testing.reaper OWNER_PID OWNER_PIDFD OWNER_STDERR [OPTION OF `appswitch up`]...
 """
 
-from __future__ import annotations
-
 import json
 import os
 import shutil

@@ -4,8 +4,6 @@
 annotation, for the codec of the channel messages and for `from_json`, which reads what the switch has stored itself.
 """
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import is_dataclass
@@ -50,7 +48,9 @@ def schema_of(hint: Any) -> Schema:
     assert origin is tuple, hint
     return Schema(
         f"[{', '.join(texts)}]",
-        lambda value: type(value) is list and len(value) == len(checks) and all(map(operator.call, checks, value)),
+        lambda value: (
+            type(value) is list and len(value) == len(checks) and all(map(operator.call, checks, value, strict=True))
+        ),
     )
 
 
@@ -91,5 +91,5 @@ def from_json(kind: Any, value: Any) -> Any:
 
 def _from_json_item(kind: Any, value: Any) -> Any:
     if fields := fields_of(kind):
-        return kind(*map(from_json, fields.values(), kind(*value)))  # the inner call fills in the defaults
+        return kind(*map(from_json, fields.values(), kind(*value), strict=True))  # the inner call fills in the defaults
     return bytes.fromhex(value) if kind is bytes else value

@@ -3,11 +3,9 @@
 It is small and avoids named tuples, because every `appswitch run` waits for its import.
 """
 
-from __future__ import annotations
+lazy from collections.abc import Callable, Iterable, Sequence
 
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import
-if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+lazy from appswitch.text import duration
 
 
 class UsageError(Exception):
@@ -68,7 +66,6 @@ class Values:
 
     def seconds(self, name: str, default: float, maximum: float) -> float:
         """Return the value of an option that takes a duration. Raises UsageError if it is invalid."""
-        from appswitch.text import duration  # imported late, because `run` does not need it
 
         given = self.one(name)
         try:

@@ -3,8 +3,6 @@
 With an indent, the json module does not use its C encoder, and creates a generator for each list and object.
 """
 
-from __future__ import annotations
-
 import json
 from functools import lru_cache
 from json.encoder import encode_basestring_ascii as _quote

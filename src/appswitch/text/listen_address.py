@@ -1,7 +1,5 @@
 """Parses the listen address that a user gives for one of the switch's own servers."""
 
-from __future__ import annotations
-
 import ipaddress
 
 from appswitch.text.number import whole

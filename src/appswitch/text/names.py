@@ -1,9 +1,6 @@
 """Formats a list of names for a message, and groups the names that one message concerns."""
 
 from collections.abc import Hashable, Iterable, Mapping
-from typing import TypeVar
-
-T = TypeVar("T", bound=Hashable)
 
 _MAX_LISTED, _MAX_LENGTH = 5, 63
 MAX_HOSTS_LISTED = 64
@@ -26,7 +23,7 @@ def format_each(names: list[str]) -> str:
     return names[0] if len(names) == 1 else f"each of {format_names(names, MAX_HOSTS_LISTED)}"
 
 
-def group_names(values: Mapping[str, T]) -> dict[T, list[str]]:
+def group_names[T: Hashable](values: Mapping[str, T]) -> dict[T, list[str]]:
     """Return the sorted names that have each value, such as the hosts that have each problem."""
     groups: dict[T, list[str]] = {}
     for name in sorted(values):

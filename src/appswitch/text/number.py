@@ -1,7 +1,5 @@
 """Parses whole numbers and ranges of them from user input."""
 
-from __future__ import annotations
-
 import re
 
 #: The separator of a range: a hyphen, or the en dash that word processors replace it with.

@@ -1,7 +1,5 @@
 """Reads untrusted MessagePack item by item, because unpacking a list or map can take many times its size in memory."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import msgpack

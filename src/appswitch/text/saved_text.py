@@ -1,7 +1,5 @@
 """Decodes text files as editors save them: in UTF-8, UTF-16 or UTF-32, with or without a byte order mark."""
 
-from __future__ import annotations
-
 import codecs
 
 #: UTF-32 first, because its mark begins like that of UTF-16.

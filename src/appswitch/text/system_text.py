@@ -1,7 +1,5 @@
 """Makes text from files usable as a path, an argument or a variable, also in a locale that lacks its characters."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 

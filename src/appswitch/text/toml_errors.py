@@ -1,7 +1,5 @@
 """Locates the syntax errors of tomllib, and explains those that a character which is hard to see has caused."""
 
-from __future__ import annotations
-
 import re
 import unicodedata
 

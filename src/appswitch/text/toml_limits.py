@@ -1,7 +1,5 @@
 """Limits to check before tomllib parses a document: its memory use is quadratic in the length of a dotted key."""
 
-from __future__ import annotations
-
 import re
 
 MAX_KEY_PARTS, MAX_DOTS = 16, 300_000

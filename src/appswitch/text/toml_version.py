@@ -1,7 +1,5 @@
 """Finds the syntax that TOML 1.1 has added. tomllib accepts it from Python 3.15 on, and refuses it before."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import NamedTuple

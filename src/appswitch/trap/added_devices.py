@@ -5,8 +5,6 @@ programs and containers can add a device, so only their namespaces are watched. 
 connect has to look for one. A program is warned once by each worker that serves it.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Loads the compiled core, an optional C extension (native/core/) for the worker and the relay, or says why not."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import sys

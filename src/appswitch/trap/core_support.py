@@ -5,8 +5,6 @@ program's socket, and `new` its replacement. Functions that it calls for every c
 code runs on the fast path. A `Reach` is the decision to connect to a service, and `rows` are its instances.
 """
 
-from __future__ import annotations
-
 import _socket
 import dis
 import fcntl

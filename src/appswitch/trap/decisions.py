@@ -4,12 +4,10 @@ A `Reach` is the decision to connect to a service, and `rows` are its instances 
 C extension (native/core/) reads these caches.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
@@ -30,9 +28,7 @@ from appswitch.table.outside.outside_names import NameDependency
 from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
-
-if TYPE_CHECKING:
-    from appswitch.table.fault_matching import FaultMatcher
+lazy from appswitch.table.fault_matching import FaultMatcher
 
 #: The maximum number of cached routes. Beyond it, all are dropped.
 _MAX_DECISIONS = 10_000
@@ -150,7 +146,6 @@ class Decisions:
 
     @cached_property
     def fault_matcher(self) -> FaultMatcher:
-        from appswitch.table.fault_matching import FaultMatcher  # imported late, because most switches have no faults
 
         return FaultMatcher(self._table, self._routes.names)
 

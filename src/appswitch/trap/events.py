@@ -4,8 +4,6 @@ All work has an *owner*, the program that the watchdog blames if it stalls. A ca
 that has registered it. One that serves several programs must therefore name its owners with `owned_by`.
 """
 
-from __future__ import annotations
-
 import _socket
 import fcntl
 import itertools
@@ -16,7 +14,7 @@ import select
 import time
 from collections.abc import Callable
 from functools import partial
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from appswitch.linux.events import timerfd
 from appswitch.linux.events.timers import Callback, Timers
@@ -35,9 +33,6 @@ _HANDLES = range(1 << 24, 1 << 31)
 #: The owner of work that belongs to no program.
 NOBODY = 0
 _TID = 0xFFFFFFFF
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
 
 
 class Events(Timers):
@@ -60,16 +55,16 @@ class Events(Timers):
         #: Its first word is `owner << 32 | calling thread`. `PendingCalls` replaces it by the watchdog's file.
         self.current = memoryview(bytearray(8)).cast("Q")
 
-    def owned_by(self, program: int, function: Callable[_P, _T]) -> Callable[_P, _T]:
+    def owned_by[**P, T](self, program: int, function: Callable[P, T]) -> Callable[P, T]:
         """Return `function` as the work of the program with this number."""
         return partial(self._run_for, program, function)
 
-    def inherit_owner(self, function: Callable[_P, _T]) -> Callable[_P, _T]:
+    def inherit_owner[**P, T](self, function: Callable[P, T]) -> Callable[P, T]:
         """Return `function` as the work of the current owner."""
         owner = self.current[0] >> 32
         return function if owner == NOBODY else self.owned_by(owner, function)
 
-    def _run_for(self, program: int, function: Callable[..., _T], *args: object) -> _T:
+    def _run_for[T](self, program: int, function: Callable[..., T], *args: object) -> T:
         previous = self.current[0]
         self.current[0] = program << 32 | previous & _TID
         try:

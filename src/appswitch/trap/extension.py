@@ -6,8 +6,6 @@ connect() and accept() never pass through them. An extension changes those for o
 `Decisions.localhost_urls`, or to its own listeners, as `Worker.gate_dialer`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum
 from typing import Any, ClassVar

@@ -3,8 +3,6 @@
 It saves its round-robin positions for its successor. Otherwise occasional clients would always get the first instance.
 """
 
-from __future__ import annotations
-
 import json
 from contextlib import suppress
 from pathlib import Path

@@ -7,8 +7,6 @@ back the calls that it declines. A *generator* delivers a program's calls, by se
 Features take part through `extension.WorkerExtension`. What a worker inherits from its predecessor is in `recovery`.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import logging
@@ -63,6 +61,8 @@ from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Handler, Worker
+lazy from appswitch.trap import _core
+lazy from appswitch.trap.tracing.generator import TracingGenerator
 
 log = logging.getLogger("appswitch.worker")
 
@@ -122,8 +122,6 @@ class WorkerLoop:
         reactions = ListenerReactions()
         self._published = reactions.published
         if core.unavailable_reason() is None:
-            from appswitch.trap import _core
-
             reactions.arrivals.on_ready = partial(_core.arrive, reactions.arrivals)
         self._worker = Worker(self._supervisor, settings, reactions)
         self._events = self._worker.events
@@ -163,8 +161,6 @@ class WorkerLoop:
         self._supervisor.send(messages.Alarm([self._events.alarm]))
         self._idle.programs_changed()
         if core.unavailable_reason() is None:
-            from appswitch.trap import _core
-
             _core.attach(self._worker, core_support)
             _core.run(self._by_fd, self._answer, self._on_exit)
         self.run_in_python()
@@ -307,8 +303,6 @@ class WorkerLoop:
         self._worker.flows.reports.open(program.number, message.report)
         program.proxy_password = message.proxy_password
         if message.trace is not None:
-            from appswitch.trap.tracing.generator import TracingGenerator  # imported late: only --trace needs it
-
             program.generator = TracingGenerator(program, self._worker, message.trace)
         if missing := needed_by(message, options) - {extension.provides for extension in self._extensions}:
             self._refuse(program, message, missing)

@@ -3,8 +3,6 @@
 An OOM kill would not help, because the next worker loads the same connections and needs as much memory.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import time

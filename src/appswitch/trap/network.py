@@ -5,8 +5,6 @@ program a subclass instead, as containers do for the network namespace that thei
 listener in the service table.
 """
 
-from __future__ import annotations
-
 import _socket
 import socket
 from collections import Counter

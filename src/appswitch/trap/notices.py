@@ -3,8 +3,6 @@
 The worker never holds that stderr, whose file system may hang. A short-lived process of the program's user writes it.
 """
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

@@ -3,8 +3,6 @@
 The result is used to emulate that option on the Unix sockets that replace a program's TCP sockets.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import socket

@@ -1,7 +1,5 @@
 """The options of a program (`appswitch run`) and the settings of a worker (`appswitch up`), as plain values."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 

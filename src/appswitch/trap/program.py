@@ -3,8 +3,6 @@
 A *cookie* is a socket's SO_COOKIE. A descriptor's `number` is the one in the program, and `ours` is the worker's own.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import math

@@ -8,8 +8,6 @@ A creator holds its ring until the worker has closed its own copy, because the l
 outlasts an interrupted call, or frequent signals would keep a thread from ever getting a ring.
 """
 
-from __future__ import annotations
-
 import errno
 import gc
 import os

@@ -3,8 +3,6 @@
 The worker creates an empty file for each such program and path, and removes it when the program exits.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

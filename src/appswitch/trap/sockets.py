@@ -4,8 +4,6 @@ A *cookie* is a socket's SO_COOKIE. A listener's *real port* is the host's TCP p
 connection there starts with an *identity header*, which names the client and is authenticated by a MAC.
 """
 
-from __future__ import annotations
-
 import _socket
 import struct
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """A worker's connection to the supervisor, which holds copies of the descriptors that must survive a worker."""
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

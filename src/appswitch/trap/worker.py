@@ -5,8 +5,6 @@ Nothing here may block. A *cookie* is a socket's SO_COOKIE. A *row* is a listene
 all processes share.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import logging

@@ -3,8 +3,6 @@
 Every request is authenticated. Loopback alone is no protection: any local user or web site can reach it.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -4,8 +4,6 @@ Its parts each have a section of the report: the programs' cases, the situations
 of a part and `--report` write docs/results/compatibility.md. Any other run writes build/compat/compatibility.md.
 """
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys

@@ -1,7 +1,5 @@
 """What cannot work, and how it fails: docs/results/compatibility.md tells it, test_cannot.py sees that it is so."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 

@@ -1,7 +1,5 @@
 """The ways to get from a client to a server: natively, and by each of the switch's transports."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass

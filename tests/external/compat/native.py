@@ -1,7 +1,5 @@
 """Programs without AppSwitch: every name has a network namespace and an address on a bridge, as a container would."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from pathlib import Path

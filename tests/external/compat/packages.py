@@ -1,7 +1,5 @@
 """Where the programs come from: Debian, PyPI, npm and conda-forge; what can be had, and in which version."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess

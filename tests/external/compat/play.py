@@ -1,7 +1,5 @@
 """Plays one case in one lane."""
 
-from __future__ import annotations
-
 import time
 import traceback
 from pathlib import Path

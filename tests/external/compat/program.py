@@ -1,7 +1,5 @@
 """What a file in `programs/` declares: a program, where it comes from, and its cases."""
 
-from __future__ import annotations
-
 import importlib
 import pkgutil
 from collections.abc import Callable

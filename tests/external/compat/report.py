@@ -1,7 +1,5 @@
 """Renders the section of docs/results/compatibility.md about programs. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 
 from .cannot import IMPOSSIBLE

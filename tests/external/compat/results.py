@@ -1,7 +1,5 @@
 """What came of the cases: kept as JSON, so that a part of them can be run again."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import asdict, dataclass, field
 from pathlib import Path

@@ -1,7 +1,5 @@
 """What a case may do: start servers and clients under one lane, and say what must come of it."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import random

@@ -27,7 +27,7 @@ _GIT = "git -c user.name=a -c user.email=a@example.com"
 class Place:
     """A folder in which the user works."""
 
-    def __init__(self, desk: "Desk", path: Path, options: str = "") -> None:
+    def __init__(self, desk: Desk, path: Path, options: str = "") -> None:
         self.desk, self.path, self.options = desk, path, options
 
     def attempt(self, script: str, person: Person = ORDINARY) -> tuple[int, str]:
@@ -73,11 +73,11 @@ class Place:
             for each in (path, *path.parents[: len(Path(name).parts) - 1]):
                 ORDINARY.give(each)
 
-    def worktree(self, name: str = "fix") -> "Place":
+    def worktree(self, name: str = "fix") -> Place:
         self.sh(f"git worktree add -q ../{name}")
         return Place(self.desk, self.path.with_name(name))
 
-    def named(self, name: str) -> "Place":
+    def named(self, name: str) -> Place:
         return Place(self.desk, self.path, f"--as {name}")
 
 

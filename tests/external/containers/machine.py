@@ -63,7 +63,7 @@ class Machine:
             self.close()
             raise AssertionError("no namespaces for an engine could be made: see standard error")
 
-    def __enter__(self) -> "Machine":
+    def __enter__(self) -> Machine:
         return self
 
     def __exit__(self, *_: object) -> None:

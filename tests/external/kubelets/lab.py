@@ -73,7 +73,7 @@ class Lab:
         self.nodes = [Node(self.folder / f"n{number}") for number in range(1, count + 1)]
         self._cleanup = ExitStack()
 
-    def __enter__(self) -> "Lab":
+    def __enter__(self) -> Lab:
         with self._cleanup:
             self._cleanup.callback(shutil.rmtree, self.folder)
             for machine in (self.control, *self.nodes):

@@ -42,7 +42,7 @@ class Namespace:
         account = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "app", "namespace": self.name}}
         lab.apply({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": self.name}}, account)
 
-    def __enter__(self) -> "Namespace":
+    def __enter__(self) -> Namespace:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -128,7 +128,7 @@ class Load:
         #: The answers, afterwards.
         self.answers: list[str] = []
 
-    def __enter__(self) -> "Load":
+    def __enter__(self) -> Load:
         """The pod's own process must run LOAD."""
         assert self._space.sh(self._pod, f"reach {self._url}") != "FAILED"
         self._space.sh(self._pod, f": >/tmp/answers; echo {self._url} >/tmp/next; mv /tmp/next /tmp/url")

@@ -4,8 +4,6 @@ The fixtures call the hooks of each setting in `active`, which is empty by defau
 `plugin` selects them, leaves out the tests that are marked `not_in` one of them, and counts the rest.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import TYPE_CHECKING

@@ -83,7 +83,7 @@ def pytest_testnodedown(node) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+def pytest_runtest_call(item: pytest.Item) -> Generator[None]:
     if not settings.active:
         return (yield)
     settings.in_effect.clear()

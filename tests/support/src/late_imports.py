@@ -11,17 +11,18 @@ import json
 import re
 import sys
 
-INDENTED_IMPORT = re.compile(r"^ +(from \S+ )?import ", re.MULTILINE)
+LATE_IMPORT = re.compile(r"^( +|lazy )(from \S+ )?import ", re.MULTILINE)
 
 
-def function_imports(module):
-    """Yield the names of the modules that the functions of a module import."""
+def deferred_imports(module):
+    """Yield the names of the modules that a module imports lazily, or in its functions."""
     source = module.__loader__.get_source(module.__name__)
-    if not INDENTED_IMPORT.search(source):  # parsing every module would take seconds
+    if not LATE_IMPORT.search(source):  # parsing every module would take seconds
         return
     tree = ast.parse(source)
     functions = [node for node in ast.walk(tree) if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)]
-    for node in (node for function in functions for node in ast.walk(function)):
+    lazy = [node for node in tree.body if getattr(node, "is_lazy", False)]
+    for node in (node for outer in (*functions, *lazy) for node in ast.walk(outer)):
         if isinstance(node, ast.Import):
             yield from (alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -37,7 +38,7 @@ def is_package(name):
 
 def imported_by(names):
     own = [sys.modules[name] for name in names if name.partition(".")[0] == "appswitch"]
-    return {name for module in own if module.__file__.endswith(".py") for name in function_imports(module)}
+    return {name for module in own if module.__file__.endswith(".py") for name in deferred_imports(module)}
 
 
 def main(source, entry_points, *ignored):

@@ -70,7 +70,7 @@ class Switch:
         (folder / "table").mkdir(parents=True)
         (folder / "table" / "data.mdb").write_bytes(bytes(1 << 20))
 
-    def __enter__(self) -> "Switch":
+    def __enter__(self) -> Switch:
         return self
 
     def __exit__(self, *_: object) -> None:

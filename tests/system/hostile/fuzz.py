@@ -6,8 +6,6 @@ and descriptors run out. `python tests/system/hostile/fuzz.py [SECONDS [SEED]]` 
 time; test_hostile_fuzz.py is a short run under Hypothesis.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno

@@ -29,7 +29,7 @@ class Place:
         self.server("greet(listen(80), 'hello'); u = udp(700); echo(u)")
         self.client, self.stranger = (start(host, tags=[f"group={group}"]) for group in (1, 2))
 
-    def reaches(self, other: "Place") -> None:
+    def reaches(self, other: Place) -> None:
         """The client does, the stranger does not."""
         self.host.wait_service(other.name, count=2)
         tcp, udp = f"outcome_of(lambda: read_all(call('{other.name}', 80)))", f"ask('{other.name}', 700)"

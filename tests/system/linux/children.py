@@ -1,7 +1,5 @@
 """Work in a forked child: what it does to itself ends with it."""
 
-from __future__ import annotations
-
 import os
 import pickle
 import select

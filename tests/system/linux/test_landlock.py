@@ -1,7 +1,5 @@
 """Landlock's TCP rule on the real kernel: what it denies, what it leaves, what it costs the process."""
 
-from __future__ import annotations
-
 import errno
 import os
 import select

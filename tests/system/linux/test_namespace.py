@@ -1,7 +1,5 @@
 """A program's surroundings on the real kernel: made by a forked child, used from here as by the switch."""
 
-from __future__ import annotations
-
 import encodings.idna  # noqa: F401  (lookups need it, and an ordinary user may be unable to read this Python)
 import errno
 import fcntl

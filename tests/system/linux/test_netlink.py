@@ -1,7 +1,5 @@
 """rtnetlink on the real kernel, in namespaces that forked children make for themselves."""
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

@@ -1,7 +1,5 @@
 """Rules of a namespace on the real kernel, and a hostile socket."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Stored files reach the disk in the right order, and a failed write changes nothing."""
 
-from __future__ import annotations
-
 import errno
 import os
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The operations that users and their programs make on purpose."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import dataclass, field
 from typing import Any

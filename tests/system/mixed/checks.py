@@ -4,15 +4,13 @@ A forbidden answer, a lost setting and a broken TCP connection are violations at
 lasts for DEADLINE, so that a busy machine causes none.
 """
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from support.program import DEADLINE
 from system.mixed import expectations, listings
@@ -21,7 +19,6 @@ from system.mixed.expectations import Expectation
 from system.mixed.model import ADMIN, HOSTS, IPV6_NAME, SITES, VISITOR, Connection, Model, Probe, State
 from system.mixed.operation import Operation
 
-T = TypeVar("T")
 Outcome = dict[str, Any]
 Listing = tuple[Callable[[Cluster, Model, str], Iterator[str]], str]
 
@@ -53,7 +50,7 @@ class Check(Operation):
         """Only `perform` can record the kept connections, because the cluster chooses their servers."""
 
 
-def _settle(attempt: Callable[[Sequence[T], float], Iterator[tuple[T, str]]], items: Sequence[T]) -> None:
+def _settle[T](attempt: Callable[[Sequence[T], float], Iterator[tuple[T, str]]], items: Sequence[T]) -> None:
     """Repeat an attempt with the items for which it yields a difference, until there is none."""
     deadline = time.monotonic() + DEADLINE
     timeout = _FIRST_TIMEOUT

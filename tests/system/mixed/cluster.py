@@ -1,7 +1,5 @@
 """Three real hosts and their outside, which the operations change and the checks observe."""
 
-from __future__ import annotations
-
 import json
 import os
 import resource
@@ -184,7 +182,7 @@ class Cluster:
 def has_exited(pid: int) -> bool:
     try:
         return Path(f"/proc/{pid}/stat").read_text().rpartition(") ")[2].startswith("Z")
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 

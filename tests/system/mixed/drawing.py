@@ -4,8 +4,6 @@ A history is a shuffled list of episodes, each of which ends with a check. Most 
 disturb that host, because that is how unsaved state shows.
 """
 
-from __future__ import annotations
-
 import copy
 import itertools
 import random

@@ -1,7 +1,5 @@
 """Derives from the model which probes to make, and what their outcomes must be. It does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 

@@ -1,7 +1,5 @@
 """The operations that disturb a switch or its network. Some begin an outage, which lasts until `Recover`."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 

@@ -1,7 +1,5 @@
 """Prints, reads and plays a history, which is a list of operations with one line of JSON for each."""
 
-from __future__ import annotations
-
 import inspect
 import json
 import time

@@ -3,8 +3,6 @@
 Each function yields the differences that may end by themselves, and asserts what must hold at once.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator
 

@@ -1,7 +1,5 @@
 """The state of a cluster, and who may reach whom in it, as the manual describes. It imports nothing from AppSwitch."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from enum import Enum

@@ -1,7 +1,5 @@
 """The interface of a history's steps."""
 
-from __future__ import annotations
-
 from abc import ABC, abstractmethod
 
 from system.mixed.cluster import Cluster

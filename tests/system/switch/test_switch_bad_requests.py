@@ -185,7 +185,7 @@ def test_the_switch_survives_any_request(switch: Switch) -> None:
                         continue
                     wire.send(sock, message, [files[kind] for kind in kinds])
                     replies.append(wire.receive(sock))
-            except (ConnectionError, wire.MalformedMessage):
+            except ConnectionError, wire.MalformedMessage:
                 pass
 
     ask()

@@ -78,7 +78,7 @@ def desk() -> Iterator[Desk]:
         try:
             os.kill(pid, signal.SIGKILL)
             os.waitpid(pid, 0)
-        except (ProcessLookupError, ChildProcessError):
+        except ProcessLookupError, ChildProcessError:
             pass
 
 

@@ -50,7 +50,7 @@ def test_any_request_is_taken_or_refused(message: dict[str, Any]) -> None:
     try:
         validation.parse({"op": "register", **message})
         claim(Registry(RANGE), **message)
-    except (Refusal, SwitchError):
+    except Refusal, SwitchError:
         pass
 
 

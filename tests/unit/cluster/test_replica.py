@@ -1,7 +1,5 @@
 """Replicas of all hosts' rows: whatever the network does, a sync makes them equal, and only authors change rows."""
 
-from __future__ import annotations
-
 import copy
 import functools
 import operator

@@ -6,7 +6,6 @@ import random
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
-from typing import TypeVar
 
 from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
@@ -86,11 +85,8 @@ def settings(name: str, address: str = "127.0.0.1", **others: object) -> NodeSet
     return replace(base, **others)  # type: ignore[arg-type]
 
 
-P = TypeVar("P", bound=Peer)
-
-
 @contextlib.asynccontextmanager
-async def started(*wanted: NodeSettings, kind: type[P] = Peer) -> AsyncIterator[list[P]]:  # type: ignore[assignment]
+async def started[P: Peer](*wanted: NodeSettings, kind: type[P] = Peer) -> AsyncIterator[list[P]]:  # type: ignore[assignment]
     peers = [kind(one) for one in wanted]
     running: list[P] = []
     try:

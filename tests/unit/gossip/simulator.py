@@ -145,7 +145,7 @@ class World:
         name: str,
         address: str | None = None,
         *,
-        delegate: Callable[["World", Host], Delegate] | None = None,
+        delegate: Callable[[World, Host], Delegate] | None = None,
         offset: float = 0.0,
         rate: float = 1.0,
         **settings: object,

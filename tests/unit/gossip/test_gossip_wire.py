@@ -208,7 +208,7 @@ def test_invalid_messages_are_malformed(body: bytes) -> None:
         (lambda data: data + bytes(70000), "oversized"),
     ],
 )
-def test_datagrams_are_refused_by_reason(change: "object", reason: str) -> None:
+def test_datagrams_are_refused_by_reason(change: object, reason: str) -> None:
     around = Envelope("c1", KEYS, 1400)
     with pytest.raises(Rejected) as refusal:
         around.unwrap(change(around.wrap(b"\x08hello")))  # type: ignore[operator]

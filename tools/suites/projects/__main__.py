@@ -5,8 +5,6 @@ Exit status: 1 when a test that passes natively fails under AppSwitch and is not
 The tests come from Debian's source packages and from PyPI, and run in network namespaces without a route out.
 """
 
-from __future__ import annotations
-
 import argparse
 import contextlib
 import os

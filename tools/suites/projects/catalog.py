@@ -1,7 +1,5 @@
 """Describes each project's suite: which of its tests are used, and the program that runs them."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil

@@ -1,7 +1,5 @@
 """Lists the tests of libuv, Node and Twisted that may differ under AppSwitch, by cause."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 

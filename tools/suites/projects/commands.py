@@ -6,8 +6,6 @@ PLAN is a JSON list of `Command`s. Each runs in an empty directory, and is kille
 This file uses only the standard library.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import os

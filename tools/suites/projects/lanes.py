@@ -1,7 +1,5 @@
 """Runs a suite in a lane: natively, or with certain options of `appswitch run`."""
 
-from __future__ import annotations
-
 import itertools
 import threading
 from collections.abc import Sequence

@@ -4,8 +4,6 @@
 function's name appears in the output of `doctor`, so it must not change.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 

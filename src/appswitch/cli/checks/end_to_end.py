@@ -1,7 +1,5 @@
 """The `appswitch doctor` check in which a test program connects to itself, under the running or a temporary switch."""
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

@@ -1,7 +1,5 @@
 """The `appswitch doctor` checks of container engines. Each public function's name is the name of its check."""
 
-from __future__ import annotations
-
 import json
 import os
 import shlex
@@ -52,7 +50,7 @@ def labels(facts: HostFacts) -> Iterator[Finding]:
     for engine, inspect in (("docker", _inspect_docker), ("podman", _inspect_podman)):
         try:
             names = _with_ignored_labels(inspect()) if engine in runtimes else []
-        except (FileNotFoundError, ConnectionRefusedError, PermissionError):  # it is down, or not for this user
+        except FileNotFoundError, ConnectionRefusedError, PermissionError:  # it is down, or not for this user
             continue
         except (*docker.READ_ERRORS, subprocess.SubprocessError):
             yield Finding(NOTE, f"{engine} did not list its containers", f"see if `{engine} ps` works, and try again")
@@ -70,7 +68,7 @@ def _runtime_folders() -> dict[str, Path]:
             file = Path(engine.file)
             contents = containerd.read_files(file).values() if name == "containerd" else [file.read_bytes()]
             runtime = next(filter(None, (installed(engine, data) for data in contents)), None)
-        except (OSError, ValueError, Refusal):  # the engine is not installed, or only root may read its settings
+        except OSError, ValueError, Refusal:  # the engine is not installed, or only root may read its settings
             continue
         if runtime is not None:
             folders[name] = Path(runtime).parent

@@ -1,7 +1,5 @@
 """The `appswitch doctor` check that reports the health that the running switch has measured."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message

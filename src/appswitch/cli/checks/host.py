@@ -1,7 +1,5 @@
 """The `appswitch doctor` checks of this host. Each public function's name is the name of its check in the output."""
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Iterator

@@ -1,7 +1,5 @@
 """Finds the sources in nsswitch.conf(5) that do not work for programs as they do natively, for `appswitch doctor`."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Callable, Iterator

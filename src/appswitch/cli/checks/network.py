@@ -1,7 +1,5 @@
 """The `appswitch doctor` checks of the network. Each public function's name is the name of its check in the output."""
 
-from __future__ import annotations
-
 import os
 import random
 import socket
@@ -27,6 +25,7 @@ from appswitch.router.membership import GOSSIP_PORT
 from appswitch.switch import address_range
 from appswitch.switch.settings.spec import ClusterSpec, SwitchSpec
 from appswitch.text.names import format_each, group_names
+lazy from appswitch.features.secure.router import identity
 
 #: The timeout of a probe in seconds, and the maximum number of cluster members that are probed, in parallel.
 PROBE_TIMEOUT, MAX_PROBED_MEMBERS = 3, 64
@@ -168,8 +167,6 @@ def _stored_problems(facts: HostFacts) -> Iterator[str]:
     """Yield the problems in the saved credentials that would keep a secure host's switch from starting."""
     saved = _saved_membership(facts)
     if saved is not None and saved.secure:
-        from appswitch.features.secure.router import identity  # imported late, because it loads X.509 support
-
         try:
             credentials = identity.load(paths.membership_file(facts.run_dir, os.environ, facts.uid), saved)
             if credentials is not None and not credentials.is_member:

@@ -1,7 +1,5 @@
 """The check of `appswitch doctor` for switches that have lost their run directory."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from appswitch.cli.checks import PROBLEM, Finding, HostFacts

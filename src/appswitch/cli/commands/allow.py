@@ -1,7 +1,5 @@
 """`appswitch allow`: shows or changes the allow list of a running program."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 
@@ -16,6 +14,8 @@ from appswitch.launch import allow_list_file
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list, allow_list_changes
 from appswitch.text.documents import indented
+lazy from appswitch.cli.commands.app import list_changes
+lazy from appswitch.cli.profiles import lasting_change
 
 _REMOVE = Option("--remove", "", "remove the destinations from the list instead")
 _JSON = Option("--json", "", "the same as --output json")
@@ -65,15 +65,12 @@ def _profiles(values: Values, result: Row) -> list[tuple[str, int | None]]:
 
 
 def _show_lasting_change(profile_path: str, uid: int | None, entries: str, *, is_removal: bool, as_json: bool) -> None:
-    from appswitch.cli.profiles import lasting_change  # imported late, because it loads the TOML parser
 
     for line in lasting_change.advice(profile_path, uid, entries, is_removal=is_removal).splitlines():
         (print_stderr if as_json else print_status)(line)
 
 
 def _tell_runners(values: Values, target: str, rows: Sequence[Row], entries: str) -> None:
-    # Imported late, because few programs are parts of an application.
-    from appswitch.cli.commands.app import list_changes
 
     targets = {target.lower(), *(app_tags.row_label(row) for row in rows if row["part"])}
     list_changes.tell_runners(values, targets, entries, remove=values.flag(_REMOVE.name))

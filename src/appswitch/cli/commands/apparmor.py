@@ -1,7 +1,5 @@
 """`appswitch apparmor`: installs, removes or prints the AppArmor profile that allows user namespaces."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import subprocess

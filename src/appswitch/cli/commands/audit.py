@@ -1,7 +1,5 @@
 """`appswitch audit`: shows a secure cluster's audit log. It reads the files directly, so the switch need not be up."""
 
-from __future__ import annotations
-
 import datetime
 import os
 import sys

@@ -3,8 +3,6 @@
 Fixed candidates come from a command's options and usage line. Names, tags and hosts come from the running switch.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Sequence
@@ -19,6 +17,7 @@ from appswitch.cli.parsing.options import Command, Option, UsageError, Values, a
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ListPrograms, ListServices
 from appswitch.model.apps import app_tags
+lazy from appswitch.features.containers.engines.settings import ENGINES
 
 SHELLS = ("bash", "zsh", "fish")
 #: The longest time that a shell waits for the switch, in seconds.
@@ -131,8 +130,6 @@ def _for_argument(command: Command, before: list[str]) -> Candidates:
 def _for_placeholder(placeholder: str, owner: str) -> Candidates:
     """Return the candidates for a placeholder of the command or option `owner`. Lowercase parts are literals."""
     if placeholder == "ENGINE":
-        from appswitch.features.containers.engines.settings import ENGINES  # imported late, because it loads tomllib
-
         return Candidates(dict.fromkeys(ENGINES, ""))
     parts = re.findall(r"[\w=-]+", placeholder)
     literals = [part for part in parts if part.islower()]
@@ -146,7 +143,7 @@ def _live_candidates(kind: str, values: Values) -> set[str]:
         which_switch.choose("completion", values)
         queries = [ListMembers()] if kind == HOSTS else [ListPrograms(), ListServices()]
         rows = [row for query in queries for row in ask(values, query)]
-    except (SwitchError, UsageError):
+    except SwitchError, UsageError:
         return set()
     if kind == TAGS:
         return {tag for row in rows for tag in row["tags"]}

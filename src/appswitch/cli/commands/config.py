@@ -1,7 +1,5 @@
 """`appswitch config show`: lists each setting of `appswitch up` with its value and its source."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.cli.main import warn

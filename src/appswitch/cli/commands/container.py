@@ -3,8 +3,6 @@
 The runtime wraps runc, and starts containers under the switch, the per-host daemon.
 """
 
-from __future__ import annotations
-
 import difflib
 import math
 import os

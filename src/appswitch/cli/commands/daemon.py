@@ -4,8 +4,6 @@ It starts the switch with `appswitch up`, and waits for a signal or for the swit
 processes, so it survives a restart of the unit.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import os

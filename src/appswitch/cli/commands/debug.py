@@ -1,7 +1,5 @@
 """`appswitch debug`: frees a running program from its signal tracer, so that a debugger or profiler can attach."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import threading

@@ -1,7 +1,5 @@
 """`appswitch denials`: lists the connections that the access policy has denied."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

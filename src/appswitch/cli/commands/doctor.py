@@ -1,7 +1,5 @@
 """`appswitch doctor`: runs the checks in `checks/`, and prints each finding with its fix."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

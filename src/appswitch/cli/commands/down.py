@@ -1,7 +1,5 @@
 """`appswitch down`: stops the switch (the per-host daemon), and reports any programs that keep running."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.cli.ask import connect_switch

@@ -1,7 +1,5 @@
 """`appswitch events`: lists the services, programs, hosts, policies and keys that were added, removed or changed."""
 
-from __future__ import annotations
-
 from appswitch.cli.output import listing
 from appswitch.cli.output.formatting import short_time
 from appswitch.cli.output.listing import Cells, Columns

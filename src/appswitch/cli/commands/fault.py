@@ -1,7 +1,5 @@
 """`appswitch fault`: injects, lists and clears network faults, for testing how programs cope with them."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """`appswitch flows`: lists recent TCP connections and UDP conversations, with the verdict on each."""
 
-from __future__ import annotations
-
 import re
 
 from appswitch.cli.output import listing

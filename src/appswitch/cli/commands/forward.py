@@ -1,7 +1,5 @@
 """`appswitch forward`: prepares a forwarder (features/forward/), and becomes it."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """`appswitch inspect`: shows the identity, programs, listeners, connections and denials of one service or program."""
 
-from __future__ import annotations
-
 from collections import Counter
 
 from appswitch.cli.ask import ask

@@ -1,7 +1,5 @@
 """`appswitch join`: makes the running switch a member of the cluster that a token identifies."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import Any

@@ -1,7 +1,5 @@
 """`appswitch key`: lists the cluster's encryption keys, and adds, activates or removes one on all hosts."""
 
-from __future__ import annotations
-
 import sys
 from functools import partial
 

@@ -1,7 +1,5 @@
 """`appswitch kubernetes`: the entry points of the DaemonSet's two containers, the node agent and the installer."""
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -1,7 +1,5 @@
 """`appswitch leave`: takes the switch out of its cluster. If the switch is down, it deletes the saved membership."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.cli.main import print_status

@@ -1,7 +1,5 @@
 """`appswitch logs`: prints the switch's log. It reads the files directly, so the switch need not answer."""
 
-from __future__ import annotations
-
 import logging
 import os
 import sys

@@ -1,7 +1,5 @@
 """`appswitch members`: lists the hosts of the cluster, or removes one."""
 
-from __future__ import annotations
-
 from appswitch.cli.ask import ask, ask_own, require_capability
 from appswitch.cli.commands import trust
 from appswitch.cli.key_replacement import replace_keys

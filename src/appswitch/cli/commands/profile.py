@@ -1,7 +1,5 @@
 """`appswitch profile`: copies an example profile, and lists the user's profiles."""
 
-from __future__ import annotations
-
 import os
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """`appswitch ps`: lists the programs of this host or of all, their connections, or the listeners on one port."""
 
-from __future__ import annotations
-
 from appswitch.cli.ask import ask
 from appswitch.cli.fanout import Fanout
 from appswitch.cli.main import print_stderr

@@ -1,7 +1,5 @@
 """`appswitch reservations`: lists or releases what stays reserved for ended programs, and for absent hosts."""
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from appswitch.cli.ask import ask, ask_own

@@ -1,7 +1,5 @@
 """`appswitch resolve`: shows where a connect() to a name would go, and which policy rule decides that."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -5,15 +5,13 @@ Confining means entering a network namespace and having network calls trapped, s
 imports, so it uses no third-party package, and imports rarely needed modules late.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import sys
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from functools import partial
-from typing import TYPE_CHECKING
+lazy import subprocess
 
 from appswitch.cli.main import disable_features, print_stderr, warn
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
@@ -29,11 +27,20 @@ from appswitch.model.options import program_spec, run_arguments
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
 from appswitch.model.sandbox.request import AppliedProfile, SandboxRequest
-
-if TYPE_CHECKING:
-    from appswitch.features.sandbox.launch.enter import Sandbox
-    from appswitch.launch.check_runner import CheckRunner, ReportSocket
-    from appswitch.linux.process.user import UserAccount
+lazy from appswitch.cli import run_proxy
+lazy from appswitch.cli.autostart import launch, own_command
+lazy from appswitch.cli.parsing.hints import missing_program_hint
+lazy from appswitch.cli.profiles import merging
+lazy from appswitch.features.forward.job import shown_command
+lazy from appswitch.features.kernel.launch import network_files, preparation
+lazy from appswitch.features.sandbox.launch.enter import Sandbox, open_descriptors
+lazy from appswitch.launch import allow_list_file, denial_reporter, hosts_writer, trace_writer
+lazy from appswitch.launch.check_runner import CheckRunner, ReportSocket
+lazy from appswitch.linux.isolation import untrusted
+lazy from appswitch.linux.process import user
+lazy from appswitch.linux.process.user import UserAccount
+lazy from appswitch.model.identity import Refusal
+lazy from appswitch.switch.program_request import check_request
 
 #: Seconds that a switch may take to start.
 _START_TIMEOUT = 120.0
@@ -54,7 +61,6 @@ def main(values: Values) -> int:
         raise UsageError("missing program to run: appswitch run [OPTIONS] -- CMD [ARG]...")
     if (name := values.one(_PROFILE.name)) is None:
         return _run(values, None)
-    from appswitch.cli.profiles import merging
 
     profile = merging.apply(name, values, [option for option in COMMAND.options if option is not _PROFILE])
     try:
@@ -118,8 +124,6 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
                 runner.start(environment)
             execution.exec_program(path, argv, environment)
     except execution.NotFound as error:
-        from appswitch.cli.parsing.hints import missing_program_hint
-
         return print_stderr(f"{error}{missing_program_hint(argv)}", execution.EXIT_NOT_FOUND)
     except execution.NotExecutable as error:
         return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
@@ -131,7 +135,6 @@ def _shown(argv: list[str]) -> list[str]:
     """Return a command line as `appswitch ps` shows it."""
     if argv[:2] != [sys.executable, "-IS"]:
         return argv
-    from appswitch.features.forward.job import shown_command
 
     return shown_command(argv)
 
@@ -156,7 +159,6 @@ def _find_program(values: Values) -> str:
 
 def _read_allow_list(values: tuple[str, ...]) -> str:
     """Return the normalized allow list, with the entries of each @FILE. Raises SwitchError if it is invalid."""
-    from appswitch.launch import allow_list_file
 
     try:
         return allow_list_file.expand(values)
@@ -167,8 +169,6 @@ def _read_allow_list(values: tuple[str, ...]) -> str:
 def _describe_proxies(request: RegisterProgram, password_path: str | None) -> None:
     """Add the proxy variables and the proxy's password to the request, if there are any. Raises SwitchError."""
     if password_path is not None or any(name.lower().endswith("_proxy") for name in os.environ):
-        from appswitch.cli import run_proxy
-
         run_proxy.add_to_request(request, password_path)
 
 
@@ -176,7 +176,6 @@ def _inherited_environment(registration: wire.Message, prefix: str) -> dict[byte
     """Return this process's environment, without proxy variables if the switch uses a proxy for the program."""
     if not registration.get("uses_proxy"):
         return confine.inherited_environment()
-    from appswitch.cli import run_proxy
 
     return run_proxy.without_variables(confine.inherited_environment(), prefix)
 
@@ -187,7 +186,6 @@ def _find_user(text: str | None) -> UserAccount | None:
         return None
     if os.geteuid() != 0:
         raise SwitchError("only root can run a program as another user: leave --user out, or run this as root")
-    from appswitch.linux.process import user
 
     try:
         return user.find(text)
@@ -197,7 +195,6 @@ def _find_user(text: str | None) -> UserAccount | None:
 
 def _become_user(account: UserAccount, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
     """Switch this process to `account`, and return the program's environment. Raises SwitchError if that fails."""
-    from appswitch.linux.process import user
 
     try:
         user.become(account)
@@ -213,7 +210,6 @@ def _plan_sandbox(
     request: SandboxRequest, environment: dict[bytes, bytes], program: str, switch: ControlConnection
 ) -> Sandbox:
     """Return the sandbox that the options describe. Call this as the program's user. Raises SandboxError."""
-    from appswitch.features.sandbox.launch.enter import Sandbox, open_descriptors
 
     return Sandbox(request, environment, program, switch.run_dir.path, open_descriptors())
 
@@ -222,7 +218,6 @@ def _health_runner(spec: ProgramSpec) -> CheckRunner | ReportSocket | None:
     """Return the program's own side of its health check, or None if the check has none."""
     if (command := run_arguments.health_command(spec)) is None and not run_arguments.reports_health(spec):
         return None
-    from appswitch.launch.check_runner import CheckRunner, ReportSocket
 
     return ReportSocket() if command is None else CheckRunner(command)
 
@@ -322,7 +317,6 @@ def _confine_for_kernel(
     stack: ExitStack, user: UserAccount | None, environment: dict[bytes, bytes], plan: NamespacePlan
 ) -> confine.Handover:
     """Confine this process for the kernel generator, and extend `environment`. `stack` cleans up if the start fails."""
-    from appswitch.features.kernel.launch import network_files, preparation
 
     environment.update(network_files.ENVIRONMENT | environment)
     if user is not None:
@@ -332,8 +326,6 @@ def _confine_for_kernel(
 
 def _start_trace_writer(path: str) -> int:
     """Start the writer of --trace, and return the socket for the switch. The path "" is standard error."""
-    from appswitch.launch import trace_writer
-    from appswitch.linux.isolation import untrusted
 
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     try:
@@ -352,14 +344,12 @@ def _start_trace_writer(path: str) -> int:
 
 
 def _start_reporter() -> int:
-    from appswitch.launch import denial_reporter
 
     return denial_reporter.start()
 
 
 def _start_hosts_writer(plan: NamespacePlan, values: Values) -> Callable[[], int]:
     """Start the writer. Return the function to call once this process is confined, which gives the switch's socket."""
-    from appswitch.launch import hosts_writer
 
     user = _find_user(values.one("--user")) if os.geteuid() == 0 else None  # the kernel generator drops root later
     return partial(hosts_writer.send_file, hosts_writer.start(user), plan.private_dir)
@@ -392,8 +382,6 @@ def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = 
 
 def _validate(request: RegisterProgram) -> None:
     """Validate the request as a switch would, so that none is started in vain. Raises SwitchError."""
-    from appswitch.model.identity import Refusal
-    from appswitch.switch.program_request import check_request
 
     try:
         check_request(request.message())
@@ -403,9 +391,6 @@ def _validate(request: RegisterProgram) -> None:
 
 def _start_switch(run_dir: str) -> None:
     """Run `appswitch up` in a child process, and pass on its warnings. Raises SwitchError if it fails."""
-    import subprocess
-
-    from appswitch.cli.autostart import launch, own_command
 
     command = [*own_command(), "up", "--run-dir", run_dir]
     try:

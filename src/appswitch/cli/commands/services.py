@@ -1,7 +1,5 @@
 """`appswitch services`: lists the listeners and UDP ports of all hosts, with their addresses and health."""
 
-from __future__ import annotations
-
 from appswitch.cli.ask import ask, ask_for_json
 from appswitch.cli.main import print_result
 from appswitch.cli.output import listing

@@ -4,8 +4,6 @@ Two kinds of programs count as problems. A "fenced" one has stalled a worker (a 
 calls), and was given a worker of its own. An "unserved" one has outlived its switch, and has no network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from appswitch.cli.ask import ask, check_answering

@@ -1,7 +1,5 @@
 """`appswitch stop`: drains programs (no new connections), has them terminated, and waits until they exit."""
 
-from __future__ import annotations
-
 import time
 
 from appswitch.cli import draining

@@ -1,7 +1,5 @@
 """`appswitch tag`: changes the tags (KEY=VALUE labels that policies match) of running programs, on one or all hosts."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from appswitch.cli.ask import ask

@@ -1,7 +1,5 @@
 """`appswitch token`: creates, lists and revokes the tokens with which new hosts join the cluster."""
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 import math

@@ -1,7 +1,5 @@
 """`appswitch top`: shows the traffic of each service, busiest first, as a live screen or as one snapshot."""
 
-from __future__ import annotations
-
 import os
 from functools import partial
 
@@ -12,6 +10,7 @@ from appswitch.cli.output.formatting import report
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, either
 from appswitch.control.requests import GetTraffic
 from appswitch.text.names import merge_omissions
+lazy from appswitch.cli.output import top_screen
 
 #: The default and maximum period over which rates and latencies are computed, in seconds.
 DEFAULT_PERIOD, MAX_PERIOD = 10, 3600
@@ -25,8 +24,6 @@ def main(values: Values) -> int:
     traffic, order = fetch(), values.one("--sort") or top_table.DEFAULT_ORDER
     on_terminal = os.isatty(0) and os.isatty(1) and os.environ.get("TERM") not in ("dumb", "unknown")
     if on_terminal and not values.flag("--output"):
-        from appswitch.cli.output import top_screen  # imported late, because a snapshot does not need Rich
-
         top_screen.run(traffic, fetch, top_screen.TopScreen(order, seconds))
         return 0
     for warning in merge_omissions(traffic["warnings"]):

@@ -4,8 +4,6 @@ In a secure cluster each host has a certificate, and traffic between hosts uses 
 three stages: hosts enroll (`init`), move their traffic into the tunnel, and then reject all other traffic (`enforce`).
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

@@ -1,7 +1,5 @@
 """`appswitch ui`: serves a live map of the traffic between services on loopback, and opens it in a browser."""
 
-from __future__ import annotations
-
 import os
 import socket
 import threading

@@ -1,7 +1,5 @@
 """`appswitch up`: starts the switch (`new_switch.py`), or checks one that is running (`settings/already_up.py`)."""
 
-from __future__ import annotations
-
 import gc
 import os
 
@@ -15,6 +13,9 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.process import own_arguments
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS
+lazy from appswitch.cli import new_switch
+lazy from appswitch.launch import confine
+lazy from appswitch.linux.host import probe
 
 _RESET = Option(
     "--reset",
@@ -47,14 +48,11 @@ def main(values: Values) -> int:
 def _start(values: Values, run_dir: RunDir, config: Config, uid: int) -> int:
     """Import the switch while another process probes the kernel, and then start it."""
     gc.disable()  # as in `__main__`: imports create many objects, but hardly any garbage
-    from appswitch.launch import confine
-    from appswitch.linux.host import probe
 
     try:
         await_probes = None if confine.is_nested() else probe.start()
     except OSError:  # `new_switch` tries again, and reports the cause
         await_probes = None
-    from appswitch.cli import new_switch
 
     gc.freeze()
     gc.enable()

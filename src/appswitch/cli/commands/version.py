@@ -1,21 +1,19 @@
 """`appswitch version`: prints the version, and whether the optional C core and C launcher are in use."""
 
-from __future__ import annotations
-
 import json
 import os
 
 from appswitch import __version__
 from appswitch.cli.main import disable_features, print_result
 from appswitch.cli.parsing.options import OUTPUT, Command, Values
+lazy from appswitch.launch import launcher
+lazy from appswitch.trap import core
 
 
 def main(values: Values) -> int:
     disable_features()
     if values.one("--output") != "json" and not os.isatty(1):
         return print_result(f"appswitch {__version__}")  # scripts rely on one line
-    from appswitch.launch import launcher
-    from appswitch.trap import core
 
     reason = launcher.why_not()
     if values.one("--output") == "json":

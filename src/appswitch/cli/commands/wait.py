@@ -1,7 +1,5 @@
 """`appswitch wait`: waits until services are up, for shell scripts."""
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Sequence

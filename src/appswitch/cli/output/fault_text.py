@@ -1,7 +1,5 @@
 """Describes an injected fault in words, for `appswitch fault` and `appswitch status`."""
 
-from __future__ import annotations
-
 from appswitch.cli.output.formatting import Row, printable
 from appswitch.text.duration import decimal
 

@@ -1,7 +1,5 @@
 """Formats the output of commands: JSON, or plain tables that adapt to the terminal's width, and their cells."""
 
-from __future__ import annotations
-
 import datetime
 import os
 from collections import deque
@@ -111,7 +109,7 @@ def terminal_width() -> int | None:
     """Return the terminal's width, or None if standard output is not a terminal."""
     try:
         return os.get_terminal_size(1).columns or None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

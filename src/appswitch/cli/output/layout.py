@@ -11,12 +11,11 @@
 Only a word that is wider than the terminal makes a line too long.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
+lazy import unicodedata
 
 Cells = Sequence[str]
 
@@ -143,7 +142,6 @@ def display_width(text: str) -> int:
     """Return how many of a terminal's columns the text takes."""
     if text.isascii():
         return len(text)
-    import unicodedata  # imported late, because most tables are ASCII
 
     return sum(0 if unicodedata.combining(char) else 1 + (unicodedata.east_asian_width(char) in "WF") for char in text)
 

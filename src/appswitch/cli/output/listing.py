@@ -4,8 +4,6 @@
 last N entries, for `flows` and `events`, and with --follow polls for new ones.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import select

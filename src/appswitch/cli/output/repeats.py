@@ -4,8 +4,6 @@ A health command runs as its program, so its flows are that program's connection
 program connect to others, as when a web server's health page queries its database.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable, Sequence
 
 from appswitch.cli.output.formatting import Row

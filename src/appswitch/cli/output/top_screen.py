@@ -1,7 +1,5 @@
 """The interactive screen of `appswitch top`: redraws the table every second with Rich, and handles key presses."""
 
-from __future__ import annotations
-
 import os
 import re
 import select

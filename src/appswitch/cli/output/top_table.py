@@ -1,7 +1,5 @@
 """The columns of `appswitch top`: how each is formatted and sorted. The live screen and the snapshot both use them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from typing import Any, NamedTuple
 

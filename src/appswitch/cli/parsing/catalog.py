@@ -4,8 +4,6 @@
 command's name and either its fields or one of its options, so that only the lines of one command need to be parsed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Iterable, Iterator

@@ -3,8 +3,6 @@
 The man pages and the reference in docs/ use the parts of `--help`.
 """
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterable, Iterator, Mapping

@@ -1,7 +1,5 @@
 """Words the messages for a mistaken command line, and suggests what the user may have meant."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import shutil

@@ -12,6 +12,7 @@ from appswitch.text.command_line import UnknownOption, parse
 from appswitch.text.command_line import UsageError as UsageError
 from appswitch.text.command_line import Values as Values
 from appswitch.text.command_line import either as either
+lazy from appswitch.text.similar import similar_names
 
 #: The prefix of AppSwitch's environment variables.
 VARIABLE_PREFIX = "APPSWITCH_"
@@ -56,7 +57,7 @@ class Command:
         #: The options that the parser knows, which include those of all subcommands.
         self.accepted_options = options
 
-    def set_subcommands(self, subcommands: Sequence["Command"]) -> None:
+    def set_subcommands(self, subcommands: Sequence[Command]) -> None:
         """Make these the subcommands, and accept their options."""
         self.subcommands = {each.name.removeprefix(f"{self.name} "): each for each in subcommands}
         by_name = {option.name: option for each in subcommands for option in each.options}
@@ -66,7 +67,7 @@ class Command:
         """Return whether the last of the positional arguments so far starts another program's command line."""
         return self.program_positions.get(args[0]) == len(args) - 1
 
-    def help_topic(self, argv: Sequence[str]) -> "Command":
+    def help_topic(self, argv: Sequence[str]) -> Command:
         """Return the command or subcommand whose help explains these arguments."""
         try:
             values = parse(all_options(self.accepted_options), argv)  # stops at the first positional argument
@@ -103,7 +104,6 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
 
 def suggestion(word: str, known: Iterable[str], prefix: str = "") -> str:
     """Return ` (did you mean …?)` if a known word resembles `word`, or else "". A common `prefix` is not compared."""
-    from appswitch.text.similar import similar_names  # imported late, because difflib is slow to load
 
     by_suffix = {name.removeprefix(prefix).lower(): name for name in known}
     similar = similar_names(word.removeprefix(prefix)[:80].lower(), by_suffix)

@@ -4,8 +4,6 @@ One `Subcommand` declares the parsing, the help, the man page and the completion
 subcommand's name, so options of one name must have the same form in all subcommands. Their descriptions may differ.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple

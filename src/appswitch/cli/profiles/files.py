@@ -1,7 +1,5 @@
 """Finds and reads the files of profiles."""
 
-from __future__ import annotations
-
 import os
 import tomllib
 from collections.abc import Callable

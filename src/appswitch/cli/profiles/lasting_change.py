@@ -1,7 +1,5 @@
 """Tells the user of `appswitch allow` how to save a change in the program's profile."""
 
-from __future__ import annotations
-
 import json
 import os
 from functools import partial
@@ -29,7 +27,7 @@ def advice(path: str, uid: int | None, entries: str, *, is_removal: bool) -> str
         list_files = [value for value in saved if value.startswith("@")]
         before = allow_list.normalize([value for value in saved if value not in list_files]) or allow_list.NONE
         after = change(before, entries)
-    except (SwitchError, ValueError, TypeError):  # it has been edited since the program started, or is unreadable
+    except SwitchError, ValueError, TypeError:  # it has been edited since the program started, or is unreadable
         return printable(f"To make this last, change {_KEY} in {path}.")
     lines = []
     if after != before:

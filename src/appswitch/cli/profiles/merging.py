@@ -1,7 +1,5 @@
 """Adds the options of a profile to the command line of `appswitch run`."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 

@@ -1,7 +1,5 @@
 """`appswitch up` when a switch is running: upgrades it, applies the settings that can change, and refuses the rest."""
 
-from __future__ import annotations
-
 import os
 import sys
 import time
@@ -26,6 +24,7 @@ from appswitch.router.membership import SavedOption, saved_options
 from appswitch.switch import address_range
 from appswitch.switch.settings.effective import actual_socket
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec, SwitchSpec
+lazy from appswitch.switch.policy import health
 
 #: The switch's main modules. They are imported before an upgrade, so that a broken installation fails early.
 _MAIN_MODULES = ("assembly", "switch.daemon", "router.router", "relay.relay", "trap.loop")
@@ -231,8 +230,6 @@ def warn_if_isolated(run_dir: RunDir) -> None:
 def warn_if_no_gateway(run_dir: RunDir) -> None:
     """Warn if the policy refuses this host its gateway role."""
     if refusal := client.request(run_dir, GetStatus())["result"].get("policy", {}).get("gateway_refusal"):
-        from appswitch.switch.policy import health  # imported late, because it loads parts of the switch
-
         warn(health.refused_gateway(refusal))
 
 

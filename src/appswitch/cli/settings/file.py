@@ -1,13 +1,12 @@
 """Finds and reads the TOML file with the settings of `appswitch up`, in whatever encoding an editor has saved it."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat
 import unicodedata
 from collections.abc import Mapping
 from typing import Any, NamedTuple
+lazy import tomllib
 
 from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import UsageError, suggestion
@@ -57,7 +56,7 @@ def read(path: str, required: bool) -> SettingsFile:
     try:
         with open(path, "rb", opener=untrusted.open_file) as stream:
             data, mode = stream.read(_MAX_SIZE + 1), os.fstat(stream.fileno()).st_mode
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         if required:
             raise SwitchError(f"{path} does not exist: give --config an existing file") from None
         return SettingsFile(path)
@@ -65,7 +64,6 @@ def read(path: str, required: bool) -> SettingsFile:
         raise SwitchError(f"cannot read {path} ({error.strerror}): fix that, or give --config another file") from None
     if len(data) > _MAX_SIZE:
         raise SwitchError(f"{path} is larger than {_MAX_SIZE >> 20} MiB: give --config a file of settings")
-    import tomllib  # imported late, to save an idle switch's memory
 
     text = decode(path, data)
     try:

@@ -5,8 +5,6 @@ had it. For example, after `up --workers 4` with `workers = 2` in the file, a pl
 the file's 2 is not a new value, each saved setting has the digests of the values that it overrode.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 

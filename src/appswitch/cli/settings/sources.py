@@ -1,7 +1,5 @@
 """Collects the settings from their sources: flags override the environment, which overrides the settings file."""
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass

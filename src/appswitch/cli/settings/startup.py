@@ -1,7 +1,5 @@
 """Works out the settings that a new switch starts with, from the given ones, this host and its saved membership."""
 
-from __future__ import annotations
-
 import os
 from dataclasses import replace
 

@@ -3,8 +3,6 @@
 A caller is known by the network namespace of its socket. An accepted Unix socket is in the namespace of its client's.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

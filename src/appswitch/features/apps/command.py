@@ -1,7 +1,5 @@
 """Builds and executes the `appswitch run` command line that starts a part (one entry of app.toml)."""
 
-from __future__ import annotations
-
 import gc
 import os
 import signal

@@ -4,8 +4,6 @@ This is needed because the runner stops polling the switch once a part (an entry
 may have been killed. A *copy* is one running application, identified by its digest. This module does no I/O.
 """
 
-from __future__ import annotations
-
 from appswitch.features.apps import status
 from appswitch.features.apps.readiness import Observation, ObservedProgram
 from appswitch.features.apps.state import CopyRecord

@@ -4,8 +4,6 @@ A copy's directory (`state.py`) is in the state home of the shell that started i
 recorded state homes, and through its runner, whose standard error is a file in that directory in all releases.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Adds a copy's own Docker to its plan, and derives the options of its proxy. This module does no I/O."""
 
-from __future__ import annotations
-
 from appswitch.features.apps.file.document import EXTERNAL
 from appswitch.features.apps.plan import MANAGED_OPTION, TRANSPORT_OPTION, Part, Plan, identity_options
 from appswitch.features.docker.settings import DockerSettings

@@ -3,8 +3,6 @@
 The runner removes the file once it has stopped the containers, so one that remains means that they may still run.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

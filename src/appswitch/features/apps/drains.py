@@ -1,7 +1,5 @@
 """Drains an instance of a part before it is stopped, if other instances remain to take its new connections."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection
 from contextlib import suppress

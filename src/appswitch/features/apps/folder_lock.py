@@ -4,8 +4,6 @@ The lock is a listening socket with an abstract address. So it is the same in ev
 directory, and is out of a sandbox's reach.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -4,8 +4,6 @@ Gradle keeps its locks there until another build asks for them over localhost. E
 request never arrives, and the other build fails after a minute.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Mapping

@@ -3,8 +3,6 @@
 Those of `app up --host-ports` are remembered in a file of the user's, for all worktrees of the git repository.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 

@@ -3,8 +3,6 @@
 If the result would have more than 63 characters, a digest replaces the host's name.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

@@ -3,8 +3,6 @@
 The terminal's mode is never changed, so it echoes and edits lines, and turns Ctrl-C and Ctrl-Z into signals.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import termios
@@ -37,7 +35,7 @@ class Keyboard:
         try:
             has_lines = termios.tcgetattr(0)[_LOCAL_MODES] & termios.ICANON
             return self.fd is not None and bool(has_lines) and os.tcgetpgrp(0) == os.getpgrp()
-        except (OSError, termios.error):  # the terminal is gone
+        except OSError, termios.error:  # the terminal is gone
             return False
 
     def read(self) -> None:

@@ -3,8 +3,6 @@
 `copy_digest` identifies the running application. A *managed* program is one that a runner has started.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress

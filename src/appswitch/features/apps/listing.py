@@ -1,7 +1,5 @@
 """Builds the rows of `appswitch app ps` for one copy, from its runner's record and from the switch."""
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Keeps the output of an application's parts in rotating logs, and sanitizes text for a terminal."""
 
-from __future__ import annotations
-
 import heapq
 import math
 import os

@@ -4,8 +4,6 @@ Under root, such a runner looks for a file of its installation at each start of 
 moved the package. It does not tell where that was, so only the output of such a start shows the problem.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from appswitch.features.apps.status import InstanceStatus

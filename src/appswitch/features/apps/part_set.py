@@ -1,7 +1,5 @@
 """Stores the set of an application's parts that belong on this host, as `app up --only` has named them."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Collection, Sequence
@@ -26,7 +24,7 @@ class PartSet:
             return None
         try:
             document = json.loads(self._path.read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             document = None
         match document:
             case {"version": formats.PART_SET_FILE, "parts": list(keys)}:

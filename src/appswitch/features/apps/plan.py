@@ -3,8 +3,6 @@
 A plan describes one *copy*, which is an application file run under one name, such as that of a git worktree.
 """
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re

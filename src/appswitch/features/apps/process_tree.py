@@ -3,8 +3,6 @@
 Processes are found by their network namespace, which also finds a daemon that has left its session and its parent.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterable

@@ -4,8 +4,6 @@ A *part* is one entry of app.toml. A *copy* is one running application, identifi
 process that starts the parts. A *marker* is a name that is registered only to announce that a part is ready.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections import defaultdict

@@ -8,8 +8,6 @@ fits, and replaces those that stand for the same application but no longer fit. 
 replaced only by a command that gives the same name.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from enum import Enum

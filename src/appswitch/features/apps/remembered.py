@@ -1,18 +1,14 @@
 """Stores what `app up` remembers for all worktrees of a git repository, in files of the user's that no sandbox sees."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
-
-_Value = TypeVar("_Value")
 
 
 class SettingKind(NamedTuple):
@@ -40,13 +36,13 @@ class RememberedSetting:
     def exists(self) -> bool:
         return os.path.exists(self._path)
 
-    def read(self, decode: Callable[[Any], _Value]) -> _Value | None:
+    def read[Value](self, decode: Callable[[Any], Value]) -> Value | None:
         """Return what `decode` makes of the stored fields, or None if nothing is remembered."""
         if not self.exists():
             return None
         try:
             return decode(json.loads(self._path.read_bytes()))
-        except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        except OSError, ValueError, LookupError, TypeError, AttributeError:
             setting = self._setting
             raise SwitchError(f"{setting.subject} in {self._path} cannot be read: {setting.remedy}") from None
 

@@ -8,8 +8,6 @@ neither listens nor reports a health check. It is `starting`, `unhealthy`, `drai
 new clients away. A step that has finished there is `done`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 Others are recognized by their port, because a probing request would put errors into their logs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

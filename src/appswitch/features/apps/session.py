@@ -1,7 +1,5 @@
 """An `appswitch app` command's connection to an application's background process (*runner*). See `runner.server`."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -4,8 +4,6 @@ The *runner* is the process that supervises the application. The directory belon
 the runner and the switch.
 """
 
-from __future__ import annotations
-
 import fcntl
 import hashlib
 import json
@@ -111,7 +109,7 @@ class StateDir:
             document = json.loads((self.path / "status.json").read_bytes())
             record = CopyRecord(*(document[field] for field in CopyRecord._fields))
             return record._replace(parts=[InstanceStatus.from_json(row) for row in document["parts"]])
-        except (OSError, ValueError, LookupError, TypeError):
+        except OSError, ValueError, LookupError, TypeError:
             return None
 
     def write(self, record: CopyRecord) -> None:
@@ -150,7 +148,7 @@ class StateDir:
         """Return the files of --env-file with which the copy was started, or None if the option was not given."""
         try:
             return [Path(name) for name in json.loads((self.path / "env-files.json").read_bytes())]
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return None
 
     def write_env_files(self, files: Sequence[Path] | None) -> None:
@@ -168,7 +166,7 @@ class StateDir:
         """Return the words of the start command with which the copy was last started, or none."""
         try:
             return start_command.decode(json.loads((self.path / "command.json").read_bytes()))
-        except (OSError, ValueError, TypeError):
+        except OSError, ValueError, TypeError:
             return ()
 
     def write_command(self, words: Sequence[str]) -> None:
@@ -189,7 +187,7 @@ def read_origin(path: Path) -> Origin | None:
         document = {"application": ""} | json.loads((path / _ORIGIN).read_bytes())
         origin = Origin(*(document[field] for field in Origin._fields))
         return origin._replace(folder=FolderId(*document["folder"]))
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return None
 
 

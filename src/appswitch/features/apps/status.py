@@ -1,7 +1,5 @@
 """The states of an application's parts (the entries of app.toml), as its runner process reports and saves them."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple

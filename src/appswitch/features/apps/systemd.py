@@ -4,8 +4,6 @@ Each unit runs `appswitch app exec`, which reads the file and waits for its part
 secret from .env is copied into a unit, and a missing host does not delay the boot. A *part* is one entry of app.toml.
 """
 
-from __future__ import annotations
-
 import json
 import math
 import re

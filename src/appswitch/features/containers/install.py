@@ -1,7 +1,5 @@
 """Installs our runc wrapper and its settings in a folder from which a container engine can safely run it as root."""
 
-from __future__ import annotations
-
 import os
 import re
 import stat

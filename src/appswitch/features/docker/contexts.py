@@ -1,7 +1,5 @@
 """Finds the engine as the `docker` command does, and checks that a copy can use it."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -63,6 +61,6 @@ def _read(path: Path, *keys: str) -> str:
         value: Any = json.loads(path.read_bytes())
         for key in keys:
             value = value[key]
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return ""
     return value if isinstance(value, str) else ""

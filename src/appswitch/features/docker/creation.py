@@ -1,7 +1,5 @@
 """Rewrites the requests that create a container, volume or network, or that connect two. It does no I/O itself."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

@@ -1,7 +1,5 @@
 """The table that says what the proxy does with each endpoint of Docker's API. This module does no I/O."""
 
-from __future__ import annotations
-
 import re
 from enum import Enum, auto
 from typing import NamedTuple

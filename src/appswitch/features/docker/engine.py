@@ -1,7 +1,5 @@
 """A blocking client of Docker's API on a Unix socket. Each request has a connection of its own."""
 
-from __future__ import annotations
-
 import json
 import socket
 from collections.abc import Iterator, Sequence

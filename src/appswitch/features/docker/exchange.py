@@ -1,7 +1,5 @@
 """One request of a client, and its reply. The connection ends with that, so no later request can pass unread."""
 
-from __future__ import annotations
-
 import json
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Translates the parameter `filters` of listings, events and prunes. This module does no I/O."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Sequence
@@ -23,7 +21,7 @@ def parse(text: str) -> Filters:
         parsed = json.loads(text or "{}") or {}
         if all(isinstance(values, list | dict) for values in parsed.values()):
             return {key: list(map(str, values)) for key, values in parsed.items() if values}
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         pass
     raise DockerError(f"the filters {text[:200]!r} are not a JSON object of lists")
 

@@ -4,8 +4,6 @@ The proxy runs with the options of a forwarder, so for it `localhost` is the mac
 leads to the copy's own.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os
@@ -15,7 +13,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from appswitch.features.docker.ports import Place
 from appswitch.features.forward.dial import Dial
@@ -24,7 +22,6 @@ from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.peer import tcp
 
-_Result = TypeVar("_Result")
 _Address = tuple[str, int]
 _BACKLOG = 65535  # the kernel lowers it to net.core.somaxconn
 _OWN_LOCALHOST = ("0.0.0.0", "::")
@@ -84,9 +81,9 @@ class PortForwarding:
     def close_gateway(self, address: _Address) -> None:
         self._in_loop(lambda: self._close(self._at_gateways.pop(address, None)))
 
-    def _in_loop(self, function: Callable[[], _Result]) -> _Result:
+    def _in_loop[Result](self, function: Callable[[], Result]) -> Result:
         """Call a function in the loop's thread, and wait for its result."""
-        future = Future[_Result]()
+        future = Future[Result]()
         self._calls.put(lambda: future.set_result(function()))
         os.eventfd_write(self._wake_up, 1)
         return future.result()

@@ -1,7 +1,5 @@
 """Stops, lists and removes a copy's objects, directly at the engine. The functions raise DockerError."""
 
-from __future__ import annotations
-
 import math
 import os
 import re

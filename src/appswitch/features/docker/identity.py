@@ -4,8 +4,6 @@ The owner derives from a random *token* in the checkout's git directory. Git kee
 moved or renamed, and deletes it with the worktree. A *record* in the user's state home says where the token was.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -131,7 +129,7 @@ def _is_checked_out(git_dir: Path) -> bool:
 def _is_same_folder(path: str, known: FolderId) -> bool:
     try:
         return known.matches(folder_id.of(path))
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return False
 
 
@@ -151,7 +149,7 @@ def _read_token(git_dir: Path) -> str:
     """Return the token, or "" if there is none. Raises OSError."""
     try:
         fd = os.open(_token_file(git_dir), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return ""
     with open(fd, "rb") as file:
         return "\0".join(os.fsdecode(file.read(1024)).splitlines())
@@ -178,5 +176,5 @@ def _read_record(path: Path) -> Record | None:
         document = json.loads(path.read_bytes())
         record = Record(*(document[field] for field in Record._fields))
         return record._replace(git_dir_id=FolderId(*record.git_dir_id), common_dir_id=FolderId(*record.common_dir_id))
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return None

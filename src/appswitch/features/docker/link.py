@@ -11,8 +11,6 @@ The proxy's are:
     warning  {part, text}
 """
 
-from __future__ import annotations
-
 import json
 import os
 import sys

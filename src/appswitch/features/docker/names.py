@@ -1,7 +1,5 @@
 """Decides whose a container, volume or network is, and translates its name. This module does no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

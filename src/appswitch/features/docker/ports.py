@@ -3,8 +3,6 @@
 A binding is *moved* if the engine has chosen a port of the machine's loopback for it, in place of the requested one.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

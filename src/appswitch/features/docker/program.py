@@ -1,7 +1,5 @@
 """The proxy's process, which puts the parts together. It runs as a program of its copy, and exits with the runner."""
 
-from __future__ import annotations
-
 import json
 import os
 import queue

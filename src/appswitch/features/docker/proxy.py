@@ -1,7 +1,5 @@
 """Serves the clients of a copy's socket, each in a thread of its own, as the table in `endpoints.py` says."""
 
-from __future__ import annotations
-
 import os
 import socket
 import time

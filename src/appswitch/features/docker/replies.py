@@ -1,7 +1,5 @@
 """Rewrites the engine's descriptions of objects in place, so that they have the client's names and ports. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from appswitch.features.docker import ports

@@ -1,7 +1,5 @@
 """Finds out whether a container's server listens yet. The engine accepts connections to its port before that."""
 
-from __future__ import annotations
-
 from ipaddress import ip_address
 
 from appswitch.features.docker.link import RunningContainer

@@ -1,7 +1,5 @@
 """What the proxy of one copy needs to know, and the error of this package. This module does no I/O."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os

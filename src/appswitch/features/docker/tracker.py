@@ -1,7 +1,5 @@
 """Follows a copy's containers, and keeps their ports and gateways up to date. Any thread may call its methods."""
 
-from __future__ import annotations
-
 import threading
 import time
 from collections import Counter

@@ -1,7 +1,5 @@
 """Remembers which containers a copy has used and started, because the main copy's may be older than any label."""
 
-from __future__ import annotations
-
 import json
 import os
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Checks a forwarder's targets against the rows of `services` and `ps`, and chooses its identity. No I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any

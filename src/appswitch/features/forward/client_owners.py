@@ -4,8 +4,6 @@ The kernel shows a closed socket's user only until its FIN is acknowledged, whic
 clients are queued, a thread keeps listing the sockets that are closing, and remembers their users.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 import threading

@@ -1,7 +1,5 @@
 """Connects to the first of a host's addresses that accepts, without blocking (RFC 8305)."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import select

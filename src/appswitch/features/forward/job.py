@@ -1,7 +1,5 @@
 """Describes what a forwarder does, and turns that into its command line and its options of `run`. No I/O."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import os

@@ -1,7 +1,5 @@
 """Opens a forwarder's ports, on the machine's loopback or under its name, and accepts their clients."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -6,8 +6,6 @@ two minutes, or the agent refuses to sign, for example because nobody has confir
 prompt. These logins count as refused.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Sequence
 

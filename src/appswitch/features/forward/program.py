@@ -3,8 +3,6 @@
 It imports everything at its start, so that an upgrade cannot affect it, and uses no third-party package.
 """
 
-from __future__ import annotations
-
 import _socket
 import ipaddress
 import json

@@ -7,8 +7,6 @@ A *stream* is one TCP connection. Its sender may send only as many bytes as it h
 more as its own peer reads, so it can always take what arrives, and one slow reader never blocks the tunnel.
 """
 
-from __future__ import annotations
-
 import json
 import struct
 from collections.abc import Mapping, Sequence
@@ -72,7 +70,7 @@ class Request(NamedTuple):
         """Parse a request, and ignore fields of later versions. Raises ProtocolError."""
         try:
             fields = json.loads(line)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             fields = None
         match fields:
             case [list(forwards), list(tags), bool(tracks), float(interval), bool(strict), int(pid), dict(parts), *_]:

@@ -4,8 +4,6 @@ At its start, `appswitch forward` fails for an unknown name or a denial, and war
 that, it connects once to an outside target. A part with `outside` reports both through its health.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -1,7 +1,5 @@
 """Looks a name up with the C library in a thread, so that a slow DNS server does not delay open connections."""
 
-from __future__ import annotations
-
 import _socket
 import os
 import socket

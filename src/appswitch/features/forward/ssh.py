@@ -5,8 +5,6 @@ become the standard input and output of a new ssh, and gets an `SshExit` back. A
 does the forwarder's exit. After a failed login, the process also reports when the user's credentials have changed.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

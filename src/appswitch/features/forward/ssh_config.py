@@ -5,8 +5,6 @@ A proxy on the command line can change other settings, as by turning `Canonicali
 shows that, and the user's proxy then stays as it is.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import re
@@ -230,5 +228,5 @@ def _agent_keys(settings: SshSettings) -> bytes:
             capture_output=True,
             timeout=_AGENT_TIMEOUT,
         ).stdout
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return b""

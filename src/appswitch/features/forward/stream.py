@@ -1,7 +1,5 @@
 """Copies between one TCP socket and its frames in a tunnel, preserving half-closes, resets and urgent bytes."""
 
-from __future__ import annotations
-
 import _socket
 import socket
 from collections import deque

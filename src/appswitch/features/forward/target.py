@@ -4,8 +4,6 @@ A forwarder with a name connects to each target once at its start. It is unhealt
 or gets no answer for 5 s. It then tries every second until the target accepts.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

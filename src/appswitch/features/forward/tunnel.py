@@ -1,7 +1,5 @@
 """One end of a tunnel: reads and writes its frames, and lets its streams take turns. `protocol` has the format."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections import OrderedDict, deque

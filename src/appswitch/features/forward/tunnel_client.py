@@ -1,7 +1,5 @@
 """The near end of `forward --via`: logs in, sends clients through the tunnel, and reconnects when it is lost."""
 
-from __future__ import annotations
-
 import _socket
 import itertools
 import json

@@ -4,8 +4,6 @@ Without the forwarder, such a client would have failed to connect, so its reques
 half-close looks the same as a close, so that client is reset too.
 """
 
-from __future__ import annotations
-
 import _socket
 import select
 import socket

@@ -4,8 +4,6 @@ A switch has one set, which its processes share as a list of file descriptors. A
 which admits only known clients. A real port is the host's port behind a program's virtual one.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import logging

@@ -5,8 +5,6 @@ port* is the host's port behind a program's virtual one. Running programs keep t
 change here needs a new `formats.STATE`. native/core/transports/gate.c repeats the formats of gates and arrivals.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 from collections.abc import Sequence

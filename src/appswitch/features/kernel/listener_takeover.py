@@ -3,8 +3,6 @@
 Such a listener is a TCP socket of the host, and has a *gate* in those maps for as long as it listens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from contextlib import suppress
 

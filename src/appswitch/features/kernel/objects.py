@@ -4,8 +4,6 @@ Programs of another version may well load, but they treat the maps differently a
 object contains a *mark*, which names the sources that it was built from.
 """
 
-from __future__ import annotations
-
 import errno
 import zlib
 from pathlib import Path

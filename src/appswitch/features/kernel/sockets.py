@@ -3,8 +3,6 @@
 BPF programs (*hooks*) connected them, so no process of the switch knows them.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 

@@ -4,8 +4,6 @@ The *compiler* is the child process that writes the service table's decisions in
 programs hold descriptors of the same hooks, so these stay loaded until the last program exits.
 """
 
-from __future__ import annotations
-
 import itertools
 import os
 import socket
@@ -129,7 +127,7 @@ class KernelPrograms(SupervisorExtension):
 
     def _run_compiler(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)  # cached bytecode must be readable by every user
-        from appswitch.features.kernel.compiler.compiler import Compiler  # imported late, because few programs need it
+        from appswitch.features.kernel.compiler.compiler import Compiler  # must load under that umask
 
         os.umask(0o077)
         counters = Counters(f"{self._run_dir.stats}/compiler")

@@ -4,8 +4,6 @@ One thread for each kind of object watches the API server, and the main thread r
 lease. If the lease expires, the switch leaves traffic to the pod network and kube-proxy.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import queue

@@ -5,8 +5,6 @@ is the seconds for which it holds. After that, ClusterIPs fall back to kube-prox
 connections are not affected.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Mapping, Sequence

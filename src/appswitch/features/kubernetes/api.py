@@ -4,8 +4,6 @@ Objects are kept as plain JSON, which is much faster than the library's model cl
 parses each kind. Each `Update` may carry the time until which the objects are `confirmed` to be current.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import time

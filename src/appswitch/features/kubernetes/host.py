@@ -1,7 +1,5 @@
 """Lets the installer, in a privileged container with hostPID, enter the node and restart its containerd."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -4,8 +4,6 @@ A release is a directory with its own Python and libraries. It has the same path
 name ends with a digest of its contents. Every step is idempotent.
 """
 
-from __future__ import annotations
-
 import fcntl
 import json
 import os

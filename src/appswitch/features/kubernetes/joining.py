@@ -1,13 +1,11 @@
 """Joins the nodes' switches into one cluster. The first agent creates it, and shares its token through a Secret."""
 
-from __future__ import annotations
-
 import logging
 import random
 import time
 from collections.abc import Collection, Mapping
 from http import HTTPStatus
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from appswitch.cluster import token as tokens
 from appswitch.cluster.token import Token
@@ -31,9 +29,7 @@ from appswitch.features.kubernetes.secure_joining import (
     next_secure_step,
 )
 from appswitch.features.secure.trust.issued_tokens import id_of
-
-if TYPE_CHECKING:
-    from appswitch.features.kubernetes.api import Api
+lazy from appswitch.features.kubernetes.api import Api, ApiServerError
 
 log = logging.getLogger("appswitch.agent")
 
@@ -81,9 +77,6 @@ class Joiner:
         )
 
     def run(self) -> None:
-        from appswitch.features.kubernetes.api import (
-            ApiServerError,  # imported late: `next_step` must work without the library
-        )
 
         delays = RetryDelays()
         while True:

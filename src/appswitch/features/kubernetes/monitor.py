@@ -1,7 +1,5 @@
 """Keeps the node's switch up, from the DaemonSet's privileged container, and reports its state to the probes."""
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

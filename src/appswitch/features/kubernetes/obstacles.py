@@ -1,7 +1,5 @@
 """Finds the reason why AppSwitch cannot be installed on a node, before anything is changed there."""
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Collection, Iterable

@@ -7,8 +7,6 @@ A key is cut if it has more than 53 characters. All tags of a pod together can h
 warns about labels that do not fit.
 """
 
-from __future__ import annotations
-
 import hashlib
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple

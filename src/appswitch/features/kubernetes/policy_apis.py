@@ -2,8 +2,6 @@
 evaluate those, so pods stay on the pod network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection, Mapping
 from typing import Any
 

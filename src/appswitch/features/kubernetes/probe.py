@@ -8,8 +8,6 @@ The kubelet starts this module often, so it imports almost nothing.
 because another node has failed. Once the agent has synced, neither fails during an outage of the API server.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 import time

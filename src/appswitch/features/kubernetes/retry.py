@@ -1,7 +1,5 @@
 """Decides when the agent repeats a failed request to the API server. The times are those of client-go's reflector."""
 
-from __future__ import annotations
-
 import math
 
 #: The upper limits of the first delay and of all delays, in seconds. Jitter shortens a delay by up to half.

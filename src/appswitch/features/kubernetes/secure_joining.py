@@ -4,8 +4,6 @@ A token admits hosts only at the *admin* that has issued it. So the Secret also 
 which another node becomes an admin when that one is gone.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, NamedTuple

@@ -1,7 +1,5 @@
 """Maps each ClusterIP and port to its endpoints, by kube-proxy's rules. The input is the API's JSON."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 

@@ -1,7 +1,5 @@
 """The node agent's copy of the Kubernetes objects, and the messages that bring the switch up to date with it."""
 
-from __future__ import annotations
-
 import json
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping

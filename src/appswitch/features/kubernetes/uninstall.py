@@ -1,7 +1,5 @@
 """Removes from a node all that the installer has put there. It runs on the host, and can be repeated."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import shutil

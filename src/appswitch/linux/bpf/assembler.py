@@ -3,8 +3,6 @@
 The output is valid only in this process, because `map` refers to a map by its descriptor.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Lists the eBPF programs that are attached to a network device or a control group. This needs root."""
 
-from __future__ import annotations
-
 import ctypes
 import struct
 

@@ -1,7 +1,5 @@
 """A small assembler for seccomp(2) filters, which are classic BPF. It supports labels and forward jumps."""
 
-from __future__ import annotations
-
 import struct
 import sys
 

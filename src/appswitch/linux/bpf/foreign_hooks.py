@@ -3,8 +3,6 @@
 Each message has the form "problem: fix", and no other colon before a space.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Loads eBPF programs into the kernel and attaches them. The code comes from clang or from `assembler`."""
 
-from __future__ import annotations
-
 import ctypes
 import struct
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """BPF maps. Processes share a map by passing its descriptor."""
 
-from __future__ import annotations
-
 import ctypes
 import mmap
 import os

@@ -1,7 +1,5 @@
 """The bpf(2) system call. It needs root, or CAP_BPF and CAP_NET_ADMIN, in the initial user namespace."""
 
-from __future__ import annotations
-
 import ctypes
 import struct
 

@@ -1,7 +1,5 @@
 """Attaches eBPF programs to network devices, where they see every packet (tcx, Linux 6.6)."""
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

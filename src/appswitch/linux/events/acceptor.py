@@ -1,7 +1,5 @@
 """Accepts connections from a listener, inside any event loop that has the methods of `AcceptorLoop`."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from functools import partial

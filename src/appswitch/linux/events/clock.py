@@ -1,7 +1,5 @@
 """The boot-time clock. All processes share it, it cannot be set, and it keeps running during a suspend."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

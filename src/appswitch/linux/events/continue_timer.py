@@ -1,7 +1,5 @@
 """Makes this process resume by itself after SIGSTOP, with a kernel timer that sends SIGCONT (timer_create(2))."""
 
-from __future__ import annotations
-
 import ctypes
 import signal
 import struct

@@ -1,7 +1,5 @@
 """The event loop of the relay, the gateway and the supervisor: level-triggered epoll(7), and timers."""
 
-from __future__ import annotations
-
 import select
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Holds back other processes' open(2) of chosen files, with permission events of fanotify(7). This needs root."""
 
-from __future__ import annotations
-
 import os
 import struct
 

@@ -1,7 +1,5 @@
 """Reports that a path may have other contents, because its file, a link on the way to it, or a mount has changed."""
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Iterator

@@ -1,15 +1,10 @@
 """Reports changes to the files of a directory (inotify(7))."""
 
-from __future__ import annotations
-
 import os
 import struct
+lazy from collections.abc import Collection, Iterator
 
 from appswitch.linux import libc
-
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import
-if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
 
 MODIFY = 0x2
 ATTRIB = 0x4

@@ -4,8 +4,6 @@ Copies share O_NONBLOCK, so the user can clear it at any time. Calls on sockets 
 module is for the calls that have no such flag.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

@@ -1,7 +1,5 @@
 """Wraps signalfd(2), which delivers signals through a descriptor so that they never interrupt a system call."""
 
-from __future__ import annotations
-
 import os
 import signal
 

@@ -1,7 +1,5 @@
 """Wraps timerfd_create(2), a timer as a descriptor. One process can set it while another waits for it to expire."""
 
-from __future__ import annotations
-
 import os
 import struct
 import time

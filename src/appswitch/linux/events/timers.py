@@ -1,7 +1,5 @@
 """Timers on the monotonic clock, for every event loop but the router's (asyncio)."""
 
-from __future__ import annotations
-
 import heapq
 import itertools
 import time

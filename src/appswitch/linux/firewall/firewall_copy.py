@@ -7,8 +7,6 @@ Copying fails beyond 8 MiB or 1,024 routes and qdiscs, or if both namespaces hav
 iptables-legacy. ipsets are not copied.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import hashlib

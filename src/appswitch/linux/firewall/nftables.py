@@ -4,8 +4,6 @@ This uses netlink, because a host need not have the programs that a container ha
 AppSwitch's own table in a program's namespace (`set_own_rules`) is no firewall, so it is neither read nor copied.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Writes the nftables table that guards a secure cluster's tunnel, and reads a table back to detect changes."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.linux.network import netlink

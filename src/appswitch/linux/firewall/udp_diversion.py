@@ -18,8 +18,6 @@ address family gets this table, with one `dup` rule for each address:
 The kernel accepts ::1 from no device but loopback, so packets with that address come back through a raw socket.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

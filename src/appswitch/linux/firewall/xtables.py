@@ -3,8 +3,6 @@
 The kernel announces no change of these tables, so they can only be polled. Every function needs CAP_NET_ADMIN.
 """
 
-from __future__ import annotations
-
 import ctypes
 import hashlib
 import socket

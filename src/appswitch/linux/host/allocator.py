@@ -1,7 +1,5 @@
 """Tunes the C library's memory allocator (mallopt(3))."""
 
-from __future__ import annotations
-
 from appswitch.linux.libc import libc
 
 _M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3

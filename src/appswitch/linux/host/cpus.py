@@ -1,7 +1,5 @@
 """Counts the CPUs that this process can use, given its affinity and the quotas of its control groups."""
 
-from __future__ import annotations
-
 import math
 import os
 from collections.abc import Iterator

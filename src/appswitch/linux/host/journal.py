@@ -1,7 +1,5 @@
 """Logs to systemd's journal with its native protocol (systemd.io/JOURNAL_NATIVE_PROTOCOL)."""
 
-from __future__ import annotations
-
 import os
 import socket
 

@@ -1,7 +1,5 @@
 """Measures the available memory, of the machine and within the limits of this process's control groups."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Finds every privilege that a container withholds from AppSwitch, so that one error message can give the whole fix."""
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple
 

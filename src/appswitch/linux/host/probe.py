@@ -1,7 +1,5 @@
 """Tries each kernel feature of `features.py` to find those that this system lacks, for `up` and `status`."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

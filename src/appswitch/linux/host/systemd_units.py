@@ -4,8 +4,6 @@ Unlike `systemctl show` or a query of the cgroup's BPF programs, this needs no p
 Transient units and `systemctl set-property` are stored in files, too.
 """
 
-from __future__ import annotations
-
 import os
 import re
 from collections.abc import Iterable, Sequence

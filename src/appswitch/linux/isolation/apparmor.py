@@ -1,7 +1,5 @@
 """The AppArmor profile that lets one installation of AppSwitch create user namespaces on Ubuntu 24.04 and later."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import shlex

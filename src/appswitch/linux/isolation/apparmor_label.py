@@ -5,8 +5,6 @@ profiles of servers and containers accept signals from the label "unconfined", a
 that may still create a user namespace keeps it. native/launcher/apparmor.c does the same for the compiled launcher.
 """
 
-from __future__ import annotations
-
 #: Each thread has its own label, and can change only that.
 _OWN_LABEL = "/proc/thread-self/attr/apparmor/current"
 

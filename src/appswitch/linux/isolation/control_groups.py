@@ -4,8 +4,6 @@ Stopping a service or a login session kills all processes in its group. The swit
 leave the group in which it was started.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -1,7 +1,5 @@
 """Uses Landlock (landlock(7)) to deny a program TCP connect(), which would bypass the switch, and signals to others."""
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

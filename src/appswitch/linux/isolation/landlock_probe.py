@@ -1,7 +1,5 @@
 """Finds out which ports a Landlock ruleset allows, by trying it: the kernel cannot list a ruleset's rules."""
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

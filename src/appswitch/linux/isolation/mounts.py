@@ -3,8 +3,6 @@
 It imports as little as possible, because every start of a sandbox waits for it.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -3,8 +3,6 @@
 An ordinary user needs a user namespace around them. See namespaces(7), user_namespaces(7) and mount_namespaces(7).
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl
@@ -17,6 +15,7 @@ from appswitch.linux import features, libc
 from appswitch.linux.process import procfs
 from appswitch.linux.process.capabilities import NET_BIND_SERVICE, OWN_HEADER, SIOCGSKNS
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
+lazy from appswitch.linux.isolation import apparmor
 
 _CLONE_NEWNS = 0x00020000
 _CLONE_NEWUTS = 0x04000000
@@ -161,8 +160,6 @@ def explain(error_number: int, user: bool, sysctls: dict[str, str], call: str = 
     if error_number == errno.EINVAL:
         return "cannot create a user namespace: this kernel has none (CONFIG_USER_NS); run appswitch as root"
     if error_number in (errno.EPERM, errno.EACCES) and sysctls.get(APPARMOR_RESTRICTION) == "1":
-        from appswitch.linux.isolation import apparmor  # imported late, so that a successful start does not wait for it
-
         return (
             f"cannot create a user namespace, because {APPARMOR_RESTRICTION} is 1 on this system: "
             f"{apparmor.remedy()}, or run appswitch as root"

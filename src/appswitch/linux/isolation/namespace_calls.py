@@ -1,7 +1,5 @@
 """Names the system calls for namespaces and mounts that a seccomp profile refuses, as a container's usually does."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 

@@ -3,8 +3,6 @@
 The context managers move this thread, and need root. `socket_beside` also serves the user who owns the namespace.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

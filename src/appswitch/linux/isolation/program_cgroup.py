@@ -5,8 +5,6 @@ programs are identified by the inode of their private network namespace, so the 
 by the program's virtual IP.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import re

@@ -5,8 +5,6 @@ engine's network. Landlock prevents that, but also hides the processes of one co
 follows the socket instead of its holder, so a hook on the switch's own control group does the same and nothing else.
 """
 
-from __future__ import annotations
-
 import errno
 import functools
 import os

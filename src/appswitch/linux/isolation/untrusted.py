@@ -4,8 +4,6 @@ A privileged process uses this module for whatever a user or a container has sup
 the object, or acts with that user's rights, so that the kernel decides.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os
@@ -14,14 +12,11 @@ import sys
 import threading
 from collections.abc import Callable
 from contextlib import ExitStack
-from typing import TypeVar
 
 from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
 from appswitch.linux.process import capabilities, credentials, procfs, user
 from appswitch.linux.process.credentials import Credentials
-
-_T = TypeVar("_T")
 
 #: The limit for files such as /etc/hosts. It is large, because that file may hold a block list. With a larger file, a
 #: running program loses its entries, and a container does not start.
@@ -30,7 +25,7 @@ _NO_GROUP = 65534
 _MAX_LINKS = 40  # as in path_resolution(7)
 
 
-def call_as(uid: int, function: Callable[[], _T]) -> _T:
+def call_as[T](uid: int, function: Callable[[], T]) -> T:
     """Call `function` as this user, without any group. Raises OSError, or what `function` raises."""
     return function() if uid == os.geteuid() else credentials.call_as(without_groups(uid), function)
 

@@ -1,7 +1,5 @@
 """Lets a command of root read a file whose path another user has supplied."""
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

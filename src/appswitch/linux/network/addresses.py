@@ -1,7 +1,5 @@
 """Lists the IP addresses of this network namespace's interfaces, and watches them for changes (rtnetlink(7))."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Lists this network namespace's devices with their MAC and IP addresses, and builds requests for macvlan devices."""
 
-from __future__ import annotations
-
 import struct
 import sys
 from typing import NamedTuple

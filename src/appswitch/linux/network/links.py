@@ -3,8 +3,6 @@
 A device that is set down loses its routes and IPv6 addresses. `settings` and `restore` bring those back.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -4,8 +4,6 @@ Each function named `…_message` only builds one request. `RouteSocket.ask` sen
 datagram, and waits for the kernel to acknowledge each.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """The framing that all netlink protocols share: message headers and attributes (netlink(7))."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 

@@ -3,8 +3,6 @@
 Unlike netlink, these files need no socket in that namespace.
 """
 
-from __future__ import annotations
-
 import socket
 import sys
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Queries this network namespace's routes, in any table (rtnetlink(7))."""
 
-from __future__ import annotations
-
 import errno
 import ipaddress
 import os

@@ -4,8 +4,6 @@ Each is returned as the rtnetlink request that creates it in another namespace. 
 sets up are left out: those on a link or through the default gateway, and the switch's default and multicast routes.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -4,8 +4,6 @@ It runs wg(8), ip(8) and nft(8). The device is the kernel's, or else a persisten
 Either kind outlives this process.
 """
 
-from __future__ import annotations
-
 import base64
 import fcntl
 import ipaddress

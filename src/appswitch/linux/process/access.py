@@ -4,8 +4,6 @@ The switch needs them to serve programs. A container's seccomp profile, Yama (pt
 forbid them.
 """
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct

@@ -1,7 +1,5 @@
 """Checks another thread's privileges in the network namespace of a socket (capabilities(7), user_namespaces(7))."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import struct

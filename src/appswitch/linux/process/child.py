@@ -3,8 +3,6 @@
 Use this for work that changes a process irreversibly, may crash it, or may hang on a user's file system.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

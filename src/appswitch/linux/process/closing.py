@@ -10,8 +10,6 @@ in clone(2)), and makes the call in its parent's place. A thread would not do, b
 The caller must have only one thread.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import gc

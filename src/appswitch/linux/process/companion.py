@@ -1,18 +1,13 @@
 """Starts a process that accompanies this one after it has executed another program, without being its child."""
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import errno
 import os
+lazy from collections.abc import Callable, Collection
 
 from appswitch.linux import libc
 from appswitch.linux.arch import NR
 from appswitch.linux.process import forked
-
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import, and every start of a sandbox waits for this
-if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
 
 _PR_SET_NAME = 15
 _STDERR = 2

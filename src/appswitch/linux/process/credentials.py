@@ -1,13 +1,11 @@
 """Calls a function as another user, or with another thread's effective user and groups (credentials(7))."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import struct
 import sys
 from collections.abc import Callable
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from appswitch.linux import libc
 from appswitch.linux.arch import MACHINE
@@ -19,7 +17,6 @@ _SYSCALL_NUMBERS = {"x86_64": (116, 119, 117), "aarch64": (159, 149, 147)}
 _PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE = 1, 2, 3, 4
 _PR_SET_KEEPCAPS = 8
 _UNCHANGED = -1
-_T = TypeVar("_T")
 
 
 class Credentials(NamedTuple):
@@ -53,7 +50,7 @@ def forbid_tracing() -> None:
     libc.call("prctl", _PR_SET_DUMPABLE, 0, 0, 0, 0)
 
 
-def create_as(uid: int | None, create: Callable[[], _T]) -> _T:
+def create_as[T](uid: int | None, create: Callable[[], T]) -> T:
     """Call `create`, so that its new socket belongs to `uid` if this process may do that. Raises what `create` raises.
 
     A firewall's rules by owner match the file system user ID at a socket's creation, and ignore a later fchown().
@@ -76,14 +73,14 @@ def create_as(uid: int | None, create: Callable[[], _T]) -> _T:
                 os.kill(os.getpid(), number)
 
 
-def call_as(credentials: Credentials, function: Callable[[], _T]) -> _T:
+def call_as[T](credentials: Credentials, function: Callable[[], T]) -> T:
     """Call `function` in a new thread with these credentials. Needs root. Raises OSError, or what `function` raises.
 
     The thread keeps its real and saved user ID, so that the other user can neither signal nor trace it.
     """
     setgroups, setresgid, setresuid = _SYSCALL_NUMBERS[MACHINE]
 
-    def run() -> _T:
+    def run() -> T:
         groups = credentials.groups
         if sorted(groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
             libc.syscall(setgroups, len(groups), struct.pack(f"{len(groups)}I", *groups))

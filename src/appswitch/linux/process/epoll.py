@@ -5,8 +5,6 @@ registrations must move to the new socket. In this file, `number` and `epoll_num
 program, and `epoll` is our own copy of its epoll descriptor.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

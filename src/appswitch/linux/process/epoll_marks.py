@@ -5,8 +5,6 @@ inode. It belongs to the open file (F_OFD_SETLK in fcntl(2)), so it follows dup(
 the last close(). It has no effect on the epoll. Reading a file's own lock needs Linux 6.6.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -3,14 +3,9 @@
 A failure is reported without any import, because a sandbox may have changed the installed files by then.
 """
 
-from __future__ import annotations
-
 import os
-
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import, and every start of a sandbox waits for this
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from typing import NoReturn
+lazy from collections.abc import Callable
+lazy from typing import NoReturn
 
 _STDERR = 2
 _MAX_ERROR_LENGTH = 300
@@ -28,7 +23,7 @@ def run_and_exit(
     try:
         body()
         code = 0
-    except (KeyboardInterrupt, BrokenPipeError):
+    except KeyboardInterrupt, BrokenPipeError:
         pass  # nobody waits for the result any more
     except BaseException as error:
         report(_describe(name, error))

@@ -1,7 +1,5 @@
 """Reads what identifies the code that a process runs. It opens no file of the process, only its memory."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Reads what this process has inherited. Unlike `procfs`, it imports almost nothing, for the start of a sandbox."""
 
-from __future__ import annotations
-
 import os
 import stat
 

@@ -3,8 +3,6 @@
 The kernel has no such list. It hands out pids in sequence, so after one scan only the new pids are examined.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Changes the command line that ps(1) shows for this process. `sys.argv` is a copy and is not affected."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 from collections.abc import Iterable

@@ -1,7 +1,5 @@
 """Finds this user's background processes by their name, and ends them."""
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -1,7 +1,5 @@
 """Opens pidfds for threads (pidfd_open(2)), and duplicates other processes' descriptors (pidfd_getfd(2))."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

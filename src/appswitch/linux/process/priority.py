@@ -1,7 +1,5 @@
 """Raises or resets the scheduling priority of a switch process (sched(7))."""
 
-from __future__ import annotations
-
 import os
 import struct
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Reads processes' descriptors, threads, system calls and status from /proc (proc(5))."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal
@@ -58,7 +56,7 @@ def is_exiting(pid: int) -> bool:
     """Return whether a process has exited, or its main thread has begun to."""
     try:
         return bool(stat_numbers(pid, STAT_FLAGS)[0] & _PF_EXITING)
-    except (FileNotFoundError, ProcessLookupError):
+    except FileNotFoundError, ProcessLookupError:
         return True
 
 
@@ -223,7 +221,7 @@ def parent(tid: int) -> int | None:
     """Return the parent of a thread's process, or None if the thread has exited."""
     try:
         return stat_numbers(tid, STAT_PARENT)[0]
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
 
 

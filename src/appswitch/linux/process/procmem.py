@@ -3,8 +3,6 @@
 These calls respect page protection. All buffers are allocated once, because this runs for most trapped calls.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Finds and signals the processes of a program: those in its network namespace, and their descendants."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

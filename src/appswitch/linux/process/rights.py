@@ -1,7 +1,5 @@
 """Lets a forked process act with another thread's credentials, and charge memory to that thread's accounts."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import resource

@@ -1,7 +1,5 @@
 """Sends signals to programs, which may have AppArmor profiles of their own, and explains a denial."""
 
-from __future__ import annotations
-
 import errno
 import signal
 import threading

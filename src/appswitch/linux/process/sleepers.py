@@ -1,7 +1,5 @@
 """Finds a process's threads that are blocked on a descriptor. If it is replaced, they keep waiting on the old file."""
 
-from __future__ import annotations
-
 import os
 import signal
 import struct
@@ -37,7 +35,7 @@ def _waits_on(tid: int, number: int) -> bool:
         with open(f"/proc/{tid}/syscall", "rb", buffering=0) as file:
             call, arg0, arg1, *_ = file.read(256).split()
         return _call_waits_on(tid, int(call), int(arg0, 16), int(arg1, 16), number)
-    except (OSError, ValueError):  # it has exited, or is running
+    except OSError, ValueError:  # it has exited, or is running
         return False
 
 

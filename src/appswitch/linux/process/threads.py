@@ -1,19 +1,14 @@
 """Runs a function in a thread of its own, so that what it changes about that thread ends with it."""
 
-from __future__ import annotations
-
 import errno
 import threading
 from collections.abc import Callable
-from typing import TypeVar
-
-_T = TypeVar("_T")
 
 
-def call_in_thread(function: Callable[[], _T]) -> _T:
+def call_in_thread[T](function: Callable[[], T]) -> T:
     """Call `function` in a new thread, and wait for it. Raises OSError, or what `function` raises."""
     errors: list[Exception] = []
-    results: list[_T] = []
+    results: list[T] = []
 
     def run() -> None:
         try:

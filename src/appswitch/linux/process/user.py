@@ -1,7 +1,5 @@
 """Switches this process to another user, as su(1) and systemd's User= do (credentials(7))."""
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd
@@ -74,7 +72,7 @@ def _passwd(name_or_id: str) -> pwd.struct_passwd | None:
 def _gid(name_or_id: str) -> int:
     try:
         return grp.getgrnam(name_or_id).gr_gid
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         if _is_number(name_or_id):
             return int(name_or_id)
         raise LookupError(f"unknown group {name_or_id!r}: give a name or number that `getent group` shows") from None

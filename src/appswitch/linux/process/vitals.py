@@ -1,7 +1,5 @@
 """Finds out whether a process can work: whether it is stopped, and whether it can open more descriptors."""
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -1,7 +1,5 @@
 """Passes file descriptors over Unix sockets (SCM_RIGHTS, unix(7))."""
 
-from __future__ import annotations
-
 import socket
 from array import array
 from collections.abc import Sequence

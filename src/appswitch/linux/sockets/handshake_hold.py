@@ -8,8 +8,6 @@ A handshake that finishes meanwhile passes the demand on to its socket. So `rele
 listener which has been held since its queue was last empty.
 """
 
-from __future__ import annotations
-
 from socket import AF_INET6, IPPROTO_IP, IPPROTO_IPV6, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.linux.sockets.sockopt import IP_MINTTL

@@ -1,7 +1,5 @@
 """Acts on sockets that other processes hold. This takes no privilege beyond the right to trace them."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Collection
 from contextlib import suppress

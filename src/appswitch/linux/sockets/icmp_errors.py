@@ -1,7 +1,5 @@
 """Reads the error queue of an IP socket: IP_RECVERR in ip(7), and IPV6_RECVERR in ipv6(7)."""
 
-from __future__ import annotations
-
 import _socket
 import socket
 import struct
@@ -46,7 +44,7 @@ def read(sock: _socket.socket, limit: int) -> list[QueuedError]:
     for _ in range(limit):
         try:
             quoted, control, _, address = sock.recvmsg(_MAX_QUOTED, 512, socket.MSG_ERRQUEUE)
-        except (OSError, ValueError):  # the queue is empty, or the socket is closed
+        except OSError, ValueError:  # the queue is empty, or the socket is closed
             break
         for level, kind, data in control:
             if (level, kind) in _OPTIONS.values() and address:

@@ -3,8 +3,6 @@
 IPv4 calls them TOS and TTL.
 """
 
-from __future__ import annotations
-
 import _socket
 import socket
 import sys

@@ -6,8 +6,6 @@ reset, whose TTL is below the required maximum (IP_MINTTL, ip(7)). Later, a SYN 
 open (RFC 9293, 3.5). A socket filter would work too, but recent kernels let only root attach one to TCP.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -1,7 +1,5 @@
 """Binds a socket to a port within a range, and finds which ports are privileged or taken."""
 
-from __future__ import annotations
-
 import errno
 import random
 import socket

@@ -3,8 +3,6 @@
 The parameter `netlink` is a socket from `open_socket`, and selects the network namespace.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Converts between struct sockaddr (ip(7), ipv6(7)) and our 16-byte addresses, in which IPv4 is v4-mapped."""
 
-from __future__ import annotations
-
 import struct
 from socket import AF_INET, AF_INET6
 

@@ -5,8 +5,6 @@ sends one, so keepalive is turned on for a moment. No copy of a socket is kept m
 its process's epolls after a close.
 """
 
-from __future__ import annotations
-
 import _socket
 import socket
 import time

@@ -1,7 +1,5 @@
 """Measures a TCP socket's queues, in bytes. A FIN counts as one byte of the send queue (tcp(7))."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """Resets TCP connections that other processes hold."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from appswitch.linux import libc

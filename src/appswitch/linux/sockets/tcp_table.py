@@ -1,7 +1,5 @@
 """Formats the lines of /proc/net/tcp and /proc/net/tcp6 (Documentation/networking/proc_net_tcp.rst)."""
 
-from __future__ import annotations
-
 import struct
 from socket import AF_INET, AF_INET6
 

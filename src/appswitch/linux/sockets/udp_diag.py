@@ -3,8 +3,6 @@
 UDP has no listen() to trap, so the relay asks the kernel which ports are bound and whether a datagram has a receiver.
 """
 
-from __future__ import annotations
-
 import errno
 import socket
 import struct

@@ -1,7 +1,5 @@
 """Sends and receives several UDP datagrams of one size in one system call (UDP_SEGMENT and UDP_GRO in udp(7))."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import socket

@@ -1,7 +1,5 @@
 """Reaches Unix sockets whose paths may be too long for a socket address, which holds only 107 bytes."""
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Iterator

@@ -3,15 +3,12 @@
 A view is a socket object that does not own its descriptor. One is cached for every descriptor number that was used.
 """
 
-from __future__ import annotations
-
 import _socket
 import fcntl
 import os
 from socket import AF_UNIX, SOCK_STREAM
-from typing import TypeAlias
 
-View: TypeAlias = _socket.socket
+type View = _socket.socket
 
 _views: dict[int, View] = {}
 _cached_view = _views.get

@@ -7,8 +7,6 @@ Its abstract address has the socket's inode, so that `held_sockets` can still te
 `copy_socket` and `unwrap` also take a plain socket, because releases up to 0.5.0 have stored plain ones.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

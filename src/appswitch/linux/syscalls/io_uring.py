@@ -1,7 +1,5 @@
 """Creates rings (io_uring(7)) that the kernel restricts to a list of operations, and describes such a list."""
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import os

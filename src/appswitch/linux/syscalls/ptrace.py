@@ -1,7 +1,5 @@
 """Wraps ptrace(2): the requests of a tracer, and a way to make a thread restart its system call transparently."""
 
-from __future__ import annotations
-
 import ctypes
 import os
 import signal

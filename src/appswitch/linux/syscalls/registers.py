@@ -1,7 +1,5 @@
 """Reads and changes the registers that describe a stopped tracee's system call (PTRACE_GETREGSET), for the tracer."""
 
-from __future__ import annotations
-
 import ctypes
 from collections.abc import Collection, Sequence
 from typing import NamedTuple

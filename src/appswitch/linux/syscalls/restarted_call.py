@@ -4,8 +4,6 @@ The handler's frame (sigreturn(2)) is then still below the stack pointer. It has
 address of the system call instruction. A handler on an alternate stack leaves no such trace.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 from contextlib import suppress

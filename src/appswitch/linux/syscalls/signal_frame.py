@@ -4,8 +4,6 @@ That is how a tracer restarts an interrupted call. It cannot do so in the thread
 reported, because aarch64 has by then made its choice from a copy of the result.
 """
 
-from __future__ import annotations
-
 import errno
 import struct
 

@@ -3,8 +3,6 @@
 In a `strict` application, a part may reach only the parts that it lists as its needs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any

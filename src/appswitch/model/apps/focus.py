@@ -4,8 +4,6 @@ Copies are ranked by their start, and `appswitch app focus` moves one to the top
 user that has a claim to it, so applications with different ports do not compete. A *place* is a host address and port.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple

@@ -4,8 +4,6 @@ Each user has a separate view of a port. The user's applications come first (`fo
 first to listen keeps the port for as long as it listens.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Iterable, Mapping
 
 #: A user, and a port of the machine's localhost.

@@ -3,8 +3,6 @@
 This module parses the option, and selects the listener (`row`) that gets a client. `opening_http.py` finds the NAME.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

@@ -9,8 +9,6 @@ whose name resolves to loopback in order to attack local servers.
 At an opened or forwarded port, the `Host` header must arrive within 10 s and within the first 32 KiB.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple

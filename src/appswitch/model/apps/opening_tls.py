@@ -1,7 +1,5 @@
 """TLS at an opened port: finds the server name (RFC 6066) in a ClientHello (RFC 8446), which is not encrypted."""
 
-from __future__ import annotations
-
 import re
 
 from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest, NoHost

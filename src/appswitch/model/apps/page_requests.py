@@ -4,8 +4,6 @@ A navigation has no page, even in a frame. Its response gets the origin of plain
 the browser has stored for the copy that has the focus.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

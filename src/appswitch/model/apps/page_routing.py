@@ -4,8 +4,6 @@ It goes to that copy, if the copy has a claim to the port. Otherwise it follows 
 the same application.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.model.apps.focus import FocusState, RankedCopy

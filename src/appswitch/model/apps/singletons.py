@@ -5,8 +5,6 @@ and publishes all assignments, so that they outlast any one host. Of two assignm
 the policy's owners refuse its host.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 

@@ -11,8 +11,6 @@ The label is shortened to 63 characters. A program that has lost its label to an
 the URL that `appswitch services` shows.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping

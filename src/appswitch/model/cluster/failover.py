@@ -1,7 +1,5 @@
 """Decides when a connection with another host is reset or probed, so that no program waits for one that is gone."""
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 

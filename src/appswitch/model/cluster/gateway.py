@@ -1,7 +1,5 @@
 """The settings and the announcement of a gateway: a host that carries the cluster's traffic from or to the outside."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """A host's real addresses, and the ports that native servers hold there. Each member of a cluster publishes its own."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.model.routing.egress import is_local

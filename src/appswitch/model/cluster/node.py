@@ -1,7 +1,5 @@
 """This host's name, addresses and keys in a cluster. The supervisor sends them to its workers and the relay."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from ipaddress import IPv4Network
 from typing import Any

@@ -15,8 +15,6 @@ Those hosts grant a lease if clients keep trying one port, as a StatsD client wi
 that port waits until the leases are withdrawn or have expired.
 """
 
-from __future__ import annotations
-
 import struct
 from enum import IntEnum
 from typing import NamedTuple

@@ -3,8 +3,6 @@
 The format needs no version, because an upgrade replaces both processes together.
 """
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

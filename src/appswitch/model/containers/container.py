@@ -3,8 +3,6 @@
 The *engine* is Docker, Podman or Kubernetes' runtime. An *engine namespace* is the network namespace that it made.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Sequence
 from typing import Any, NamedTuple

@@ -9,8 +9,6 @@ Containers that would otherwise connect directly get in at ports outside `appswi
 client's engine address, and a proxy that a rule redirects to gets the destination by SO_ORIGINAL_DST.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ All inputs come from the engine's settings (`features/containers/engines/name_so
 them by editing its /etc/hosts or resolv.conf.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.model.address import unpack

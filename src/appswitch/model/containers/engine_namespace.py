@@ -9,8 +9,6 @@ On a direct connection, the server sees a container of the same network at its e
 virtual IP. Root on a pod's node gets in at every port, so that the kubelet's probes do.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
@@ -69,7 +67,7 @@ class EngineNamespace(NamedTuple):
             names = tuple((str(network), str(each)) for network, each in (newest[0] if newest else ()))
             pairs = tuple((str(key), str(text)) for key, text in tags)
             lists = tuple(map(_parse_attachment, attachments)), tuple(map(int, programs)), tuple(map(str, aliases))
-        except (TypeError, ValueError, OverflowError):
+        except TypeError, ValueError, OverflowError:
             return None
         if not (isinstance(id_, int) and isinstance(name, str) and isinstance(vip, bytes) and len(vip) == 16):
             return None

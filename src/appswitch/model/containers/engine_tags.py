@@ -3,8 +3,6 @@
 Only containers whose names are scoped by project or namespace have them. No label or annotation can set one.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 

@@ -3,8 +3,6 @@
 An *attachment* is an address on one of the engine's networks. The ACCESS and NETWORK tags say whom it may reach.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 

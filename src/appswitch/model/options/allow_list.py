@@ -3,8 +3,6 @@
 An entry is a pattern of `model.domains`, an address or a range, with optional ports: `git.example.com:22,443`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import re
 from collections.abc import Iterable, Sequence

@@ -1,7 +1,5 @@
 """Computes a changed allow list for `appswitch allow`. All lists are results of `allow_list.normalize`."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from appswitch.model.address import pack

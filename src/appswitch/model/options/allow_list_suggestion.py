@@ -3,8 +3,6 @@
 Its inputs are rows of `appswitch flows` and `appswitch denials`, and the names by which clients found addresses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any

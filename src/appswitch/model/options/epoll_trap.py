@@ -7,8 +7,6 @@ measured to gain: they register a socket once, before they connect it.
 under a debugger.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 _TESTED_COMMANDS = ("nginx", "nginx-debug")

@@ -4,8 +4,6 @@ This module parses the option, detects conflicting ports, and selects the listen
 listener's entry in the service table.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import NamedTuple
 

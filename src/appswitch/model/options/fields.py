@@ -3,34 +3,35 @@
 Every `appswitch run` imports this module, so whatever only validation needs is imported on use.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Generic, Protocol, Required, Self, TypedDict, TypeVar, Unpack, overload
+from typing import Any, Protocol, Required, Self, TypedDict, Unpack, overload
 
-T = TypeVar("T")
+lazy from appswitch.model.identity import Refusal
+lazy from appswitch.text import duration
+lazy from appswitch.text.number import whole
+
 NEVER = float("inf")
 _FIRST_RELEASE = "0.1.0"
 
-if TYPE_CHECKING:
 
-    class Traits(TypedDict, total=False):
-        """The keyword arguments of `Field`, which each kind passes on."""
+class Traits(TypedDict, total=False):
+    """The keyword arguments of `Field`, which each kind passes on."""
 
-        group: Required[str]
-        since: Required[str]
-        needs: str | Mapping[str, str]
-        inherited: bool
-        harmless: bool
-        has_label: bool
-        in_app_file: bool
-        needs_python: bool
-
-    class GivenValues(Protocol):
-        given: dict[Field[Any], object]
+    group: Required[str]
+    since: Required[str]
+    needs: str | Mapping[str, str]
+    inherited: bool
+    harmless: bool
+    has_label: bool
+    in_app_file: bool
+    needs_python: bool
 
 
-class Field(Generic[T]):
+class GivenValues(Protocol):
+    given: dict[Field[Any], object]
+
+
+class Field[T]:
     """A descriptor for one option, named `key` in requests and `option` in flags and labels. On a spec, its value.
 
     - `group` is its heading in the help, and `since` the release that has introduced it.
@@ -100,8 +101,6 @@ class Field(Generic[T]):
         try:
             return self.parse(spec.given[self]) if self in spec.given else self.default
         except ValueError as error:
-            from appswitch.model.identity import Refusal
-
             raise Refusal(f"{self.flag} {error}") from None
 
     def parse(self, given: object) -> T:
@@ -180,7 +179,6 @@ class Count(Field[int]):
         self.default, self.maximum = default, maximum
 
     def parse(self, given: object) -> int:
-        from appswitch.text.number import whole
 
         if (number := whole(str(given).strip(), 1, self.maximum)) is None:
             raise ValueError(f"takes a whole number from 1 to {self.maximum}, not {str(given)[:80]!r}")
@@ -194,12 +192,10 @@ class Duration(Field[float]):
         self.default, self.limits = default, limits
 
     def parse(self, given: object) -> float:
-        from appswitch.text import duration
 
         return duration.parse(str(given), *self.limits)
 
     def encode(self, given: object) -> object:
-        from appswitch.text import duration
 
         try:
             return duration.decimal(self.parse(given))

@@ -1,7 +1,5 @@
 """The tags by which the switch treats a program of `appswitch forward` differently from others."""
 
-from __future__ import annotations
-
 from appswitch.model.address import is_loopback
 from appswitch.model.identity import Identity
 from appswitch.text.number import whole

@@ -1,7 +1,5 @@
 """Health checks: parses `run --health`, formats and judges HTTP checks, and turns results into a state."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

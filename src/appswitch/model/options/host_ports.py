@@ -1,7 +1,5 @@
 """Parses and formats *host ports*: the TCP ports of the machine's own localhost that a program may connect to."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable
 

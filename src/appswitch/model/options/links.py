@@ -1,7 +1,5 @@
 """Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Container, Mapping, Sequence
 

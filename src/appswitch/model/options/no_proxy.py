@@ -4,8 +4,6 @@ It has no standard. As in curl, a name includes all names below it, and `*` mean
 have a port. The normalized form is that of an allow list, or `ALL`.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Iterator
 from contextlib import suppress

@@ -4,8 +4,6 @@ The name and the home depend only on the profile's name and the real path of the
 cannot choose them.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Mapping, Sequence
 

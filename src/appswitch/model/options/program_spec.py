@@ -3,15 +3,11 @@
 The help, app.toml, the switch's capabilities and each option's checks follow from its declaration (`fields.Field`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from appswitch.model.options.fields import NEVER, Count, Duration, Field, Flag, OneOf, Repeated, Text, When
-
-if TYPE_CHECKING:
-    from appswitch.model.options.fields import Traits
+lazy from appswitch.model.options.fields import Traits
 
 IDENTITY, REACHING, PUBLISHING, BALANCING, OUTSIDE, SANDBOX, COMPATIBILITY = GROUPS = (
     "Identity",

@@ -1,7 +1,5 @@
 """The proxies of a program: the one that the switch uses for it (`--egress-proxy`), and those that it only knows of."""
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

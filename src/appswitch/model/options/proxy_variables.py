@@ -1,7 +1,5 @@
 """Reads the environment variables by which programs find a proxy, such as `https_proxy`."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Warns wherever a proxy would defeat an allow list: the switch sees only the proxy, and not the sites behind it."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.model.address import is_loopback

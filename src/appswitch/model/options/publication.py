@@ -6,8 +6,6 @@ one of its ports. Of those that the gateway allows, the one with the earliest lo
 If two services publish the same port, the first keeps it until its programs exit.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Turns the arguments of `appswitch run` into a `ProgramSpec`, for the Python command and for the compiled launcher."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from appswitch.model.options import epoll_trap

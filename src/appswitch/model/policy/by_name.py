@@ -1,7 +1,5 @@
 """Decides what a policy says about outside names and addresses when only one of the two is known."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from appswitch.model.domains import WILDCARD

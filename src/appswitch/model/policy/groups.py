@@ -1,7 +1,5 @@
 """The Verdict type, and the group rule: by default, programs may connect only if their `group` tags agree."""
 
-from __future__ import annotations
-
 import operator
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -37,7 +35,7 @@ def is_group_typo(key: str) -> bool:
     if key == GROUP or not lowered.isalpha():
         return False
     if len(lowered) == len(GROUP):
-        return sorted(lowered) == sorted(GROUP) or sum(map(operator.ne, lowered, GROUP)) <= 1
+        return sorted(lowered) == sorted(GROUP) or sum(map(operator.ne, lowered, GROUP, strict=True)) <= 1
     return GROUP in _without_one_letter(lowered) or lowered in _without_one_letter(GROUP)
 
 

@@ -7,8 +7,6 @@ Any address in the range of the names might be that of a future name that matche
 `--ip` in that range is therefore refused, unless the user owns all the policy's name patterns.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from copy import copy
 from functools import cached_property

@@ -1,7 +1,5 @@
 """The attributes of a connection's client or server that policy rules can match."""
 
-from __future__ import annotations
-
 from typing import Any, NamedTuple
 
 from appswitch.model.address import pack, unpack

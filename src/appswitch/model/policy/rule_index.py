@@ -5,8 +5,6 @@ have. There is a column for each attribute. A set of rules is an integer with on
 the intersection of the sets that the columns select.
 """
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence

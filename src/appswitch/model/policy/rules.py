@@ -1,17 +1,14 @@
 """The rules of a policy, and how their selectors match a client or a server."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from fnmatch import fnmatchcase
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from appswitch.model import domains
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 
 ALLOW, DENY, AUDIT = "allow", "deny", "audit"
-T = TypeVar("T")
 
 
 class Selector(NamedTuple):
@@ -105,5 +102,5 @@ def glob_match(text: str, pattern: str) -> bool:
     return fnmatchcase(text, pattern.replace("[", "[[]")) if is_pattern(pattern) else text == pattern
 
 
-def _any_or_empty(values: Iterable[T], predicate: Callable[[T], bool]) -> bool:
+def _any_or_empty[T](values: Iterable[T], predicate: Callable[[T], bool]) -> bool:
     return not values or any(map(predicate, values))

@@ -3,8 +3,6 @@
 A `Party` is either side. By the *group rule*, programs may connect only if their `group` tags agree.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 

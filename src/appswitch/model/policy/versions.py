@@ -7,8 +7,6 @@ that its host knew. Any other version that it displaces is *overruled*, which is
 The same text on both sides is no conflict. One is detected while the winner is at most 500 versions ahead.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import re

@@ -4,8 +4,6 @@ Instances are first sorted into tiers: stalled ones come last, then those that f
 first. The service's method (`--balance`) orders each tier. A *turn* is the count of the service's earlier connections.
 """
 
-from __future__ import annotations
-
 import math
 from bisect import bisect
 from collections.abc import Callable, Collection, Iterable, Sequence

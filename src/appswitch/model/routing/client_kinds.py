@@ -6,8 +6,6 @@ only for the programs that tests/system/hosts/test_hosts_failover_clients.py tri
 other network code. That rules out every interpreter.
 """
 
-from __future__ import annotations
-
 import re
 import struct
 

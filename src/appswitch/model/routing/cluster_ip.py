@@ -9,8 +9,6 @@ back.
 An allow list judges the endpoints outside AppSwitch by the ClusterIP, to which the pod has resolved the name.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace

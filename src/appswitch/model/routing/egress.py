@@ -4,8 +4,6 @@ Real servers have addresses in the range of virtual IPs too, and clouds serve in
 Both are closed by default, because traffic for a service that is restarting must not leave by the default route.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Iterable, Sequence
 

@@ -5,8 +5,6 @@ because another node's ports may be blocked. An *engine namespace* is the networ
 container or pod. `own` is the client's, or None outside containers. A `row` describes one instance.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Decides whether a program's allow list permits an outside address, given the names that it has resolved to it."""
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Sequence
 from functools import lru_cache

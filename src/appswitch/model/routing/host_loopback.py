@@ -4,8 +4,6 @@ Programs of one virtual IP share a localhost, which is not the machine's. `--hos
 machine's. A *copy* is one running application of `appswitch app`. `trap.addresses.machine_ports` gathers the inputs.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import NamedTuple

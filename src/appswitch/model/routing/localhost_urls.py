@@ -4,8 +4,6 @@ A URL resolves to loopback, so connect() cannot tell it from the program's own l
 `features/apps/worker/program_urls.py` gathers the inputs.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace

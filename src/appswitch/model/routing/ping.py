@@ -4,8 +4,6 @@ A ping has no port. So it is allowed if the rules and allow list entries without
 reach a port at which the destination's program listens. Health does not count.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import NamedTuple

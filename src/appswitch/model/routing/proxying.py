@@ -8,8 +8,6 @@ A program with an allow list cannot connect to the address and port of its own `
 and `no_proxy` include them, because that would lead to every site.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.model import domains, stand_ins

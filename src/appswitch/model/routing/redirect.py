@@ -4,8 +4,6 @@ As with DNAT, the client sees the address that it gave, and the server sees the 
 one to the virtual IP, with fewer instances to choose from, so the same policy applies. `table.redirects` finds these.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

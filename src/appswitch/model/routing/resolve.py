@@ -3,8 +3,6 @@
 A `row` is an instance's entry in the service table. A `Party` is a client or server as policy rules see it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, show

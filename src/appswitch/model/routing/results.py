@@ -3,8 +3,6 @@
 An instance (`Service`) is one listener of a service. A `Party` is a client as policy rules see it.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace

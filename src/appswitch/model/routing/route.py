@@ -3,8 +3,6 @@
 An *engine namespace* is the network namespace that a container engine, such as Docker, made for a container or pod.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Mapping, Sequence
 from dataclasses import replace

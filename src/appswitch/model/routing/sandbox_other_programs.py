@@ -3,8 +3,6 @@
 Otherwise an unconfined program, such as a proxy, could carry its traffic outside.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 

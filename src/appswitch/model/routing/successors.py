@@ -7,8 +7,6 @@ For up to 10 s, other hosts' connections go to a successor, if the policy allows
 room in the old queue go there too, however long that takes.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.model.address import is_loopback, is_v4

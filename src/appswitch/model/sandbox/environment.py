@@ -3,8 +3,6 @@
 The variables of `--env-prefix` take effect only inside the sandbox, so they cannot influence `run` itself.
 """
 
-from __future__ import annotations
-
 #: This is set to 1 in every sandbox.
 MARKER = "APPSWITCH_SANDBOX"
 #: The variables of an application's files pass `run` under this prefix. Otherwise one such as LD_PRELOAD or PATH would

@@ -1,7 +1,5 @@
 """Reads the few settings of a git-config(1) file that name other files or hold credentials."""
 
-from __future__ import annotations
-
 _ESCAPES = {"n": "\n", "t": "\t", "b": "\b"}
 _SECRETS = ("github.token", "github.oauth-token", "gitlab.token", "sendemail.smtppass", "imap.pass")
 

@@ -1,7 +1,5 @@
 """Finds a path in git's index (gitformat-index(5)), without running git in a repository that a program can write."""
 
-from __future__ import annotations
-
 MAX_SIZE = 256 << 20
 _NAME_LENGTH = 0xFFF
 _HAS_EXTENDED_FLAGS = 0x4000

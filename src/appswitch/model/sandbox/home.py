@@ -4,8 +4,6 @@ A lasting home (`--home`) keeps its own path, and $HOME names it. What the sandb
 is, so nothing is ever mounted inside a folder that the program can rearrange.
 """
 
-from __future__ import annotations
-
 from appswitch.model.sandbox.layout import contains
 
 #: These variables are unset with a lasting home, so that programs use its folders, which are given here.

@@ -6,8 +6,6 @@ it, unless a deeper entry says otherwise. A path that no entry covers does not e
 The limit on the number of paths counts those that `run` adds by itself. A folder counts as one.
 """
 
-from __future__ import annotations
-
 from appswitch.model.sandbox.request import SandboxError
 
 #: The host's file or folder, read-only or writable.

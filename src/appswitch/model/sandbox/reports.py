@@ -4,13 +4,9 @@ The report leaves out the temporary folders, caches such as `~/.cache` and `~/.n
 histories.
 """
 
-from __future__ import annotations
+lazy from collections.abc import Sequence
 
 from appswitch.model.sandbox.layout import PRIVATE, SandboxLayout, contains
-
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import
-if TYPE_CHECKING:
-    from collections.abc import Sequence
 
 _MAX_NAMED = 5
 #: What tools keep in the home folder, and create again if it is missing.

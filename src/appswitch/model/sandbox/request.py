@@ -1,7 +1,5 @@
 """The options of `appswitch run` that describe a sandbox, and the checks that need no file."""
 
-from __future__ import annotations
-
 from appswitch.model.sandbox import environment
 from appswitch.text.command_line import Option, UsageError, Values
 

@@ -1,12 +1,8 @@
 """Names the folders in which AppSwitch keeps a user's profiles, their sandboxes' homes, and their browser profiles."""
 
-from __future__ import annotations
+lazy from collections.abc import Mapping
 
 from appswitch.model.sandbox.home import XDG_FOLDERS
-
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import
-if TYPE_CHECKING:
-    from collections.abc import Mapping
 
 #: The name of a folder that has a symbolic link to each recorded state home (`control/state_homes.py`).
 STATE_LINKS = "state-homes"

@@ -4,8 +4,6 @@ The probes need neither ICMP nor fragments. But a limit that ICMP has reported l
 10 minutes. If a firewall inside the tunnel blocks the probes, a stalled tunnel falls back to 1200 and then to 576.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from itertools import islice
 

@@ -10,8 +10,6 @@ shutdown ends the programs before the host leaves, so a name is reserved again i
 If a program of another name takes a reserved name's address, the name resolves to 233.252.0.1, which leads nowhere.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Container, Iterable, Mapping, Set
 from typing import NamedTuple

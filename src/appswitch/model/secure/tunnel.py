@@ -4,8 +4,6 @@ The tunnel's range is part of the cluster's label (its ID), so it is fixed at cr
 the join token. It follows the label's 8 random hex digits, as the hex of a 1 bit and the network's bits.
 """
 
-from __future__ import annotations
-
 import re
 import socket
 from collections.abc import Container
@@ -90,7 +88,7 @@ def host_bytes(address: str, network: IPv4Network = DEFAULT_NETWORK) -> bytes:
     """Return the three bytes that identify a tunnel address, or b"" for any other address."""
     try:
         packed = socket.inet_pton(socket.AF_INET, unmapped(address))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return b""
     return packed[1:] if int.from_bytes(packed) & int(network.netmask) == int(network.network_address) else b""
 

@@ -3,8 +3,6 @@
 `_EXPLANATIONS` has the meaning of each value that `members -o json` reports as `fault`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container, Mapping
 from dataclasses import dataclass, replace
 from enum import Enum, auto

@@ -1,7 +1,5 @@
 """Detects from samples of a listener's accept queue whether its server is slow or has stalled."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Decides for `appswitch wait` whether a service is up, and explains why not, from the rows of `services` and `ps`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from ipaddress import ip_address
 from typing import Any, NamedTuple

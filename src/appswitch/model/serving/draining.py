@@ -3,8 +3,6 @@
 A drained program gets no new connections. `stop` drains it, waits for its open connections, and then signals it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import NamedTuple
 

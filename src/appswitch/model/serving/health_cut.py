@@ -4,8 +4,6 @@ The cut comes at the first failed check after the option's delay, and only at po
 repeats while the checks fail, also for clients that have chosen this one instance by its address.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from appswitch.model.service import Service

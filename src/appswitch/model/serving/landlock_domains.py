@@ -4,8 +4,6 @@ A *domain* is the result of all the rulesets that a process has applied or inher
 and a process carries the number of its own in a resource limit, as its *mark*.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

@@ -5,8 +5,6 @@ from it. An option without a trait has no effect on a listener: it is only repor
 One that is missing here, because the kernel is newer, is passed to accepted sockets.
 """
 
-from __future__ import annotations
-
 from enum import Flag, auto
 from errno import ENOENT, ENOPROTOOPT, EPERM
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET

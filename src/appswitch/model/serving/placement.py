@@ -14,8 +14,6 @@ count. Variables may hold secrets, so they are not sent to the switch. Instead, 
 host's newest programs, and reports which of them it has found.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple

@@ -5,8 +5,6 @@ a program takes its ports from *blocks* that it has published in a record, and a
 hosts can still take one block at the same moment, as two can take one TCP port. Hosts up to 0.7.0 ignore the records.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from random import Random
 from typing import Any

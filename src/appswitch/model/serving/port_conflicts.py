@@ -1,7 +1,5 @@
 """Decides when two programs of one virtual IP cannot both have a port (`--exclusive-ports`)."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.model.address import ANY, is_any, is_v4

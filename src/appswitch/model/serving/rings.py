@@ -3,8 +3,6 @@
 A ring's operations pass no seccomp filter, so it must lack each one whose system call the filter traps or refuses.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 #: Operations on files, memory, timers, futexes, epolls, children and other rings, and those that receive from a socket

@@ -7,8 +7,6 @@ SA_RESTART, and so are its forks at first. One whose handlers have SA_RESTART is
 removes that flag later. If it has installed a seccomp filter of its own, it is traced for as long as it has a handler.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Sequence

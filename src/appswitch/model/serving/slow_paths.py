@@ -1,7 +1,5 @@
 """Names the calls whose cost grows with a program's size, and the way around each (docs/results/performance.md)."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 #: A connect has listed or searched a large epoll, or has checked many.

@@ -3,8 +3,6 @@
 A *successor* has the identity of the listener's *row*, which is its entry in the service table.
 """
 
-from __future__ import annotations
-
 from appswitch.model.identity import Identity
 from appswitch.model.service import Service
 

@@ -1,7 +1,5 @@
 """Limits how long a worker may block on one user's tracers or notices, because its other programs wait meanwhile."""
 
-from __future__ import annotations
-
 #: Seconds that any wait may take without using credit. A tracer needs a fraction of that.
 MIN_WAIT = 0.002
 #: The maximum credit in seconds for longer waits.

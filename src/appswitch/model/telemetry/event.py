@@ -3,8 +3,6 @@
 Each function compares an object before and after a change, where None means absent, and returns the resulting events.
 """
 
-from __future__ import annotations
-
 import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple

@@ -3,8 +3,6 @@
 An *instance* (`row`) is one listener of a service. A *part* is one entry of an application file, such as `shop/api`.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Totals of connections and refusals over a period of time, as the API and the web UI's map report them."""
 
-from __future__ import annotations
-
 import math
 from collections import Counter
 from dataclasses import dataclass, field, replace

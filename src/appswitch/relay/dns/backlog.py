@@ -4,8 +4,6 @@ A DNS server would queue them in its socket's buffer. The device has too little 
 datagrams would wait behind them there. Reading a query costs little, so a long burst is read into memory.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 

@@ -8,8 +8,6 @@ Other effects, such as `--refuse`, never affect the queries that the switch answ
 The fault applies whichever ports `--to` names. A retry with a new query ID, as Go's resolver sends, is a new attempt.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass, field
 

@@ -3,8 +3,6 @@
 A program's allow list decides that. With `up --dns-forward allowed`, so do its `--egress deny` and the policy.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from functools import partial

@@ -1,7 +1,5 @@
 """Forwards a DNS query that may leave, and has its answer granted, recorded and stored on the way back."""
 
-from __future__ import annotations
-
 import resource
 from dataclasses import dataclass
 from functools import partial

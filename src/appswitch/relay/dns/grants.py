@@ -3,8 +3,6 @@
 Programs without an allow list get grants too, because a later policy may name what they have resolved and cached.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

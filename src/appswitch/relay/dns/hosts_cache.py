@@ -7,8 +7,6 @@ Aliases, names that share an address, and names with a dot that are asked for wi
 the file would change their canonical or reverse names.
 """
 
-from __future__ import annotations
-
 import ipaddress
 import os
 import socket

@@ -1,7 +1,5 @@
 """Records a flow when the relay answers a DNS message that only the server which the program named could answer."""
 
-from __future__ import annotations
-
 import time
 
 from appswitch.dns import message as dns

@@ -18,8 +18,6 @@ Any change of a name, a fault, the policy or an allow list discards the replies 
 The kernel takes over once a program has repeated 64 queries.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

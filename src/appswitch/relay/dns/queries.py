@@ -1,14 +1,11 @@
 """Resolves a program's DNS query by an ordered list of steps. The first step that takes the query answers it."""
 
-from __future__ import annotations
-
 import logging
 import math
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 
 from appswitch.dns import aliases
 from appswitch.dns import message as dns
@@ -37,9 +34,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS
-
-if TYPE_CHECKING:
-    from appswitch.relay.dns.faults import LookupFaults
+lazy from appswitch.relay.dns.faults import LookupFaults
 
 log = logging.getLogger("appswitch.relay")
 
@@ -183,7 +178,6 @@ class DnsQueries:
 
     @cached_property
     def _faults(self) -> LookupFaults:
-        from appswitch.relay.dns.faults import LookupFaults  # imported late, because most switches have no faults
 
         return LookupFaults(self._table, self._stats, self._filter, self.recording, self.resolver_file)
 

@@ -1,7 +1,5 @@
 """Defines a DNS query on its way through the steps of `queries.py`, and what such a step is."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol

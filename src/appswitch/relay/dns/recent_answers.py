@@ -11,8 +11,6 @@ resolves immediately, because errors are never cached.
 Nothing is cached for a container that has an allow list or uses the engine's network.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 

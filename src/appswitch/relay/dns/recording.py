@@ -1,7 +1,5 @@
 """Records what DNS answers reveal: failed lookups, for `appswitch flows`, and the names of outside addresses."""
 
-from __future__ import annotations
-
 import math
 import time
 from collections.abc import Callable

@@ -4,12 +4,9 @@ Each packet is a copy of an answer in `recent_answers.py`, and expires or is dro
 grants an outside address nor records its name. So the copies are also dropped when either would be needed again.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from appswitch.dns import message as dns
 from appswitch.dns.forward import Stats
@@ -25,10 +22,8 @@ from appswitch.relay.dns.replies import MESSAGE_OFFSET, CachedReply, DnsReplyCac
 from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
-
-if TYPE_CHECKING:
-    from appswitch.relay.dns.hosts_cache import HostsCache
-    from appswitch.relay.dns.offload import DnsOffload
+lazy from appswitch.relay.dns.hosts_cache import HostsCache
+lazy from appswitch.relay.dns.offload import DnsOffload
 
 #: Cached replies after which a program's lookups move into the kernel. For fewer, that would cost more than it saves.
 OFFLOAD_AFTER = 64
@@ -64,7 +59,6 @@ class DnsRepeats:
 
     def open_hosts_cache(self, program: RelayProgram, writer: int) -> None:
         """Take ownership of the socket for a program's `--hosts-cache`, until `detach`."""
-        from appswitch.relay.dns.hosts_cache import HostsCache  # imported late, because few programs have one
 
         self._hosts_caches[program.id] = HostsCache(self._loop, self._table, self._views, program, writer)
 
@@ -169,8 +163,6 @@ class DnsRepeats:
     def _open_offload(self) -> DnsOffload | None:
         if self._offload is None and self._can_offload:
             try:
-                from appswitch.relay.dns.offload import DnsOffload  # imported late, to keep an idle switch small
-
                 self._offload = DnsOffload(self._loop, self._table, self._stats)
             except (OSError, RuntimeError) as error:
                 log.info("all DNS queries go through the relay: %s", error)

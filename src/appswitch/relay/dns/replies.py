@@ -4,8 +4,6 @@ A client that resolves a name for each connection sends packets that differ only
 cached reply only needs those fields patched.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Sequence
 from itertools import cycle
 

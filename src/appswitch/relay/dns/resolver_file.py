@@ -1,7 +1,5 @@
 """Writes the file that programs see as /etc/resolv.conf, and keeps it in step with the host's."""
 
-from __future__ import annotations
-
 import ipaddress
 import logging
 import os

@@ -6,8 +6,6 @@ A query goes to up to three resolvers, with the retries and timeouts that the `o
 If the host's programs use systemd-resolved, so does the switch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import replace
 from functools import partial

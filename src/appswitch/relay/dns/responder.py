@@ -4,8 +4,6 @@ The program parses no DNS. It looks up the whole packet, without the fields that
 overwrites it with the stored reply. Any other packet continues to the relay.
 """
 
-from __future__ import annotations
-
 import itertools
 import socket
 import struct

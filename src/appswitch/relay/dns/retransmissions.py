@@ -4,8 +4,6 @@ Clients retransmit just when the relay is overloaded. A retransmission that pass
 again would cost as much as a new query.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 from weakref import WeakValueDictionary

@@ -1,7 +1,5 @@
 """Keeps a search that has met one of our names from going on to the host's search domains (`dns/search_end.py`)."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from functools import partial
 

@@ -4,8 +4,6 @@ A pod that looks up `example.com` first asks for `example.com.NAMESPACE.svc.clus
 search domain. A program may exit at any answer, so the search is judged at its first step, and the others are ignored.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from appswitch.limits.bounded_dict import BoundedDict

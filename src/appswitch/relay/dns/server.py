@@ -3,8 +3,6 @@
 A query comes as a packet on the program's device, at a socket on its loopback, or on a stream (`streams.py`).
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

@@ -5,8 +5,6 @@ not know it. The same holds for a name below one of the host's search domains, s
 corp.example`, unless the allow list has exactly that name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 

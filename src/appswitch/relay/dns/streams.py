@@ -5,8 +5,6 @@ SOCK_SEQPACKET socket in the run directory, and sends {"program": id, "server": 
 to} with the relay's end of the stream. That stream carries DNS messages, each preceded by its length in two bytes.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

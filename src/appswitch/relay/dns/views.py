@@ -1,7 +1,5 @@
 """Shows the service table's names as one program sees them: with its scope, its `--wait-for` names and its aliases."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

@@ -3,8 +3,6 @@
 Filtering is address-dependent: only addresses to which a program's socket has sent may reply, but from any port.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import time

@@ -3,8 +3,6 @@
 A gateway is described by a row of the service table: `real` is its address, and `epoch` the random id of its process.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import socket

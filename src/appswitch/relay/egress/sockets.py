@@ -6,8 +6,6 @@ RFC 4787, 4.1). A TFTP server that replies from another port is therefore answer
 Consecutive datagrams of one size and peer cross in batches, in both directions. None waits for a later one.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import resource

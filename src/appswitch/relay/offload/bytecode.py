@@ -3,8 +3,6 @@
 `as0` is a program's network device. The hub is a private namespace with a veth pair to each program's (`hub.py`).
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 

@@ -7,8 +7,6 @@ the kernel about 30 ms (synchronize_rcu), so a thread does it; only that thread 
 process: the hub ends with the thread, the veths with the hub, and the program on `as0` with its descriptor.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -5,8 +5,6 @@ They forward it over veths through the hub, a private namespace. Other conversat
 and ICMP errors still reach the relay. Offloading needs root; without it, the relay forwards everything.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -4,8 +4,6 @@ An entry covers one direction. It can be written once both programs have a veth 
 the relay has forwarded all of the sender's earlier datagrams, which offloaded ones would otherwise overtake.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from typing import NamedTuple
 

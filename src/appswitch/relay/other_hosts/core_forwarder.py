@@ -4,8 +4,6 @@ The core keeps nothing between its calls. It reads the hops, keys, counters and 
 whatever ends or changes a conversation applies to it at once. It leaves every datagram to Python that needs a decision.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from types import ModuleType

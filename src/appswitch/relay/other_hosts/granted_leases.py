@@ -4,8 +4,6 @@ A withdrawal is repeated until each holder has confirmed it, or its lease has ex
 who holds the previous one's leases, so it waits for those to expire.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial

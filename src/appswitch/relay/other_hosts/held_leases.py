@@ -4,8 +4,6 @@ Requests travel beside the queries, and nothing waits for them. A host whose gra
 asked as usual, and so is one that has only just got a program of the virtual IP.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

@@ -6,8 +6,6 @@ answer, a query waits through the first seconds of its silence, because it may j
 epoch, the random id of its process. `receiver_queries.py` asks about UDP, and `listener_queries.py` about TCP.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass

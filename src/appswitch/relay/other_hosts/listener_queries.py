@@ -6,8 +6,6 @@ has that IP itself, the query's source is the address that it connects to, such 
 A *row query* asks the reverse: whether a host still lacks one of this host's listeners.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial

@@ -3,8 +3,6 @@
 Each datagram of a client also tells that address, but a client that only receives a stream sends none.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from appswitch.header.datagram import ANSWER

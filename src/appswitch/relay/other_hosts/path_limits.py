@@ -9,8 +9,6 @@ A probe is a TELL whose payload has `PROBE`, a random token and padding. The ack
 Hosts up to 0.7.0 ignore probes.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ datagram for it, so that datagrams for an earlier epoch cannot be replayed. `hea
 supervisor holds the socket, the epoch and the replay windows for the next process, so other hosts notice no restart.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

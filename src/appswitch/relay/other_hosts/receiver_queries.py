@@ -5,8 +5,6 @@ ports are never in the table. The query goes to the hosts that have programs wit
 For a port that can have no row, it waits longer for a busy host, whose silence would otherwise lose the datagrams.
 """
 
-from __future__ import annotations
-
 from collections import deque
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field

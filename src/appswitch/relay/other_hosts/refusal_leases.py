@@ -1,7 +1,5 @@
 """Connects both sides of the refusal leases (`model.cluster.refusal_lease`) to other relays and to local ports."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass

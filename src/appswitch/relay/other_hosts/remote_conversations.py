@@ -7,8 +7,6 @@ id of one run of a relay. A datagram between relays is DATA for a server, an ANS
 DENIED), or a query for a receiver (ASK), to which TELL is the response.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace

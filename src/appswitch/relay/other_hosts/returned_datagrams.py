@@ -4,8 +4,6 @@ The port may be open elsewhere by now, as after a restart of its server, so the 
 the payload of the error NOBODY, after one marker byte. Hosts up to 0.4.0 send no such payload, and ignore it.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from appswitch.header import datagram

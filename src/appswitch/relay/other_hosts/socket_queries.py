@@ -5,8 +5,6 @@ the asker's datagrams. The answer is a TELL with the marker, the number, and a b
 its socket is closed. Hosts up to 0.5.0 and gateways ignore the query.
 """
 
-from __future__ import annotations
-
 import struct
 import time
 from collections import defaultdict, deque
@@ -14,14 +12,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
 from itertools import count
-from typing import Generic, TypeVar
 
 from appswitch.header.datagram import ASK, Datagram
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import ANY
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
-
-_T = TypeVar("_T")
 
 #: Other queries begin with a number that is never this large.
 MARKER = b"\xffopen"
@@ -54,34 +49,34 @@ class _Request:
 
 
 @dataclass(slots=True)
-class _Query(Generic[_T]):
+class _Query[T]:
     """A query in flight. `backlog` has the request's further conversations with the same host."""
 
     request: _Request
-    conversations: list[tuple[_T, RemotePeer]]
-    backlog: deque[tuple[_T, RemotePeer]]
+    conversations: list[tuple[T, RemotePeer]]
+    backlog: deque[tuple[T, RemotePeer]]
     asked_at: float
     attempts: int = 0
     timer: int = 0
 
 
-class SocketQueries(Generic[_T]):
+class SocketQueries[T]:
     """The queries in flight.
 
     `on_result` gets a conversation, whether its socket is open (None without an answer), and the time of the query. The
     result is outdated for a conversation that has been used since then.
     """
 
-    def __init__(self, timers: Timers, relays: PeerRelays, on_result: Callable[[_T, bool | None, float], None]) -> None:
+    def __init__(self, timers: Timers, relays: PeerRelays, on_result: Callable[[T, bool | None, float], None]) -> None:
         self._timers = timers
         self._relays = relays
         self._on_result = on_result
         self._numbers = count(time.monotonic_ns())  # above the previous process's, whose answers may still arrive
-        self._queries: dict[tuple[bytes, bytes], _Query[_T]] = {}  # by the asked epoch and the start of the payload
+        self._queries: dict[tuple[bytes, bytes], _Query[T]] = {}  # by the asked epoch and the start of the payload
 
-    def ask(self, conversations: Iterable[tuple[_T, RemotePeer]], on_done: Callable[[], None]) -> None:
+    def ask(self, conversations: Iterable[tuple[T, RemotePeer]], on_done: Callable[[], None]) -> None:
         """Ask the peers' hosts about these conversations in this order, and call `on_done` after the last result."""
-        backlogs: defaultdict[bytes, deque[tuple[_T, RemotePeer]]] = defaultdict(deque)
+        backlogs: defaultdict[bytes, deque[tuple[T, RemotePeer]]] = defaultdict(deque)
         for conversation, peer in conversations:
             backlogs[peer.epoch].append((conversation, peer))
         request = _Request(sum(map(len, backlogs.values())), on_done)
@@ -98,7 +93,7 @@ class SocketQueries(Generic[_T]):
         if key in self._queries and len(verdicts) == len(self._queries[key].conversations):
             self._finish(self._queries.pop(key), map(bool, verdicts))
 
-    def _ask_next(self, request: _Request, backlog: deque[tuple[_T, RemotePeer]]) -> None:
+    def _ask_next(self, request: _Request, backlog: deque[tuple[T, RemotePeer]]) -> None:
         if not backlog:
             return
         _, peer = backlog[0]
@@ -121,7 +116,7 @@ class SocketQueries(Generic[_T]):
         entries = (_ENTRY.pack(peer.source, peer.destination, peer.source_port, peer.port) for peer in peers)
         self._relays.send(relay, head + b"".join(entries))
 
-    def _finish(self, query: _Query[_T], results: Iterable[bool | None]) -> None:
+    def _finish(self, query: _Query[T], results: Iterable[bool | None]) -> None:
         self._timers.cancel(query.timer)
         self._ask_next(query.request, query.backlog)
         for (conversation, _), is_open in zip(query.conversations, results, strict=True):

@@ -4,10 +4,7 @@ A batch that a program sends with UDP_SEGMENT crosses the relay as one packet. A
 others get single datagrams. The relay also joins datagrams of one length that already wait for the same socket.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
-from typing import TypeVar
 
 from appswitch.linux.network.vnet import Unfinished
 from appswitch.linux.sockets.udp_offload import batch_capacity
@@ -20,8 +17,6 @@ MAX_JOINED_SIZE = 2048
 #: This many datagrams in a batch cost about as much as one separate packet.
 _DATAGRAMS_PER_PACKET = 8
 
-_Sender = TypeVar("_Sender")
-
 
 def count(length: int, segment: int) -> int:
     """Return the number of datagrams in `length` bytes of payload. `segment` is their size, or 0 if it is no batch."""
@@ -33,7 +28,9 @@ def cost(datagrams: int) -> int:
     return 1 + datagrams // _DATAGRAMS_PER_PACKET
 
 
-def join(received: Sequence[tuple[bytes, int, _Sender]], max_segment: int) -> Iterator[tuple[bytes, int, _Sender]]:
+def join[Sender](
+    received: Sequence[tuple[bytes, int, Sender]], max_segment: int
+) -> Iterator[tuple[bytes, int, Sender]]:
     """Join consecutive datagrams of one sender into batches, if they have one size of at most `max_segment` bytes.
 
     Each item has data, the size of its datagrams if it is a batch or else 0, and the sender. The order is kept.

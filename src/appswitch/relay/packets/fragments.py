@@ -5,8 +5,6 @@ The rest of the relay therefore sees only whole packets (RFC 791, 3.2; RFC 8200,
 The IDs of fragments have 16 bits in IPv4 and 32 bits in IPv6, and wrap around.
 """
 
-from __future__ import annotations
-
 import itertools
 import struct
 

@@ -4,8 +4,6 @@ No function raises on malformed input. Incoming checksums are not verified: noth
 machine, and most checksums are deferred by offload anyway (linux.network.vnet).
 """
 
-from __future__ import annotations
-
 import socket
 import struct
 from dataclasses import dataclass, field

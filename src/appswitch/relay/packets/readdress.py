@@ -1,7 +1,5 @@
 """Rewrites the addresses and ports of UDP packets, and parses ICMP errors about them."""
 
-from __future__ import annotations
-
 import struct
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Recognizes ICMP echo requests, and builds echo messages (RFC 792; RFC 4443, 4)."""
 
-from __future__ import annotations
-
 from appswitch.linux.sockets.ip_header import DEFAULT_HOP_LIMIT
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import ICMP, ICMPV6, Packet

@@ -6,8 +6,6 @@ As in a NAT, a request gets that socket's identifier and its next sequence numbe
 programs collide. So a program receives only what answers its own requests.
 """
 
-from __future__ import annotations
-
 import errno
 import random
 import select

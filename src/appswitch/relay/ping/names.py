@@ -1,7 +1,5 @@
 """Gathers the inputs of the decision on a ping to a virtual IP, and caches it, because a name may have many rows."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import NamedTuple
 

@@ -7,8 +7,6 @@ for one about a UDP port, and answer NOBODY. That still proves that they are up.
 Unlike those of `host_queries.py`, a query is sent only once, and its loss does not mark the host as silent.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from collections import Counter

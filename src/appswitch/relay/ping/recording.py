@@ -1,7 +1,5 @@
 """Records pings as flows, and denied ones as denials. Both have the port 0."""
 
-from __future__ import annotations
-
 import time
 
 from appswitch.limits.log_limiter import LogLimiter

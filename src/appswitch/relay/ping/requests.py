@@ -1,10 +1,7 @@
 """Routes each echo request: first the access checks, then injected faults, and then the reply or the next hop."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 
 from appswitch.model.faults import REFUSE
 from appswitch.model.routing import ping
@@ -25,9 +22,7 @@ from appswitch.relay.ping.recording import PingRecorder
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.attached import AttachedPrograms
 from appswitch.table import redirects
-
-if TYPE_CHECKING:
-    from appswitch.table.fault_matching import FaultMatcher
+lazy from appswitch.table.fault_matching import FaultMatcher
 
 _NO_ANSWER = "its host did not answer"
 _BY_GATEWAY = "an egress gateway carries only TCP and UDP: to ping from this host, use --egress allow"
@@ -170,7 +165,6 @@ class Pings:
 
     @cached_property
     def _fault_matcher(self) -> FaultMatcher:
-        from appswitch.table.fault_matching import FaultMatcher  # imported late, because most switches have no faults
 
         return FaultMatcher(self._table, self._routes.names)
 

@@ -1,7 +1,5 @@
 """Stores a value for each open UDP conversation, so that the next relay or gateway process can reopen it."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 

@@ -4,8 +4,6 @@ Datagrams then wait for the next process, and their senders get no ICMP error, w
 Keeping a socket costs messages to two processes, so it is done only for those that have received a stream.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

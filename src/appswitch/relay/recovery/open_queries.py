@@ -3,12 +3,10 @@
 A program's resolver would repeat a lost query only after several seconds.
 """
 
-from __future__ import annotations
-
 import itertools
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from appswitch.relay.dns.query import Deliver
 from appswitch.relay.recovery.journal import Journal
@@ -16,8 +14,6 @@ from appswitch.relay.recovery.journal import Journal
 #: Only this many of the latest queries are saved, and only those of the last seconds are repeated.
 _MAX_SAVED = 1024
 _MAX_AGE = 5.0
-
-_Result = TypeVar("_Result")
 
 
 class OpenQueries:
@@ -27,7 +23,7 @@ class OpenQueries:
         self._numbers = itertools.count(time.monotonic_ns())
         self.close = self._journal.close
 
-    def track(self, origin: tuple[Any, ...], deliver: Deliver, resolve: Callable[..., _Result]) -> _Result:
+    def track[Result](self, origin: tuple[Any, ...], deliver: Deliver, resolve: Callable[..., Result]) -> Result:
         """Call `resolve` with the keyword `deliver`. Unless it answers at once, save `origin` until it does."""
         key: bytes | None = b""
 

@@ -5,8 +5,6 @@ its value. A free record is all zeros. Every change is written immediately, so t
 disk is full, they last only as long as the process.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections import OrderedDict

@@ -1,7 +1,5 @@
 """Reopens the UDP conversations of the previous relay process, by routing their first datagrams again."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace

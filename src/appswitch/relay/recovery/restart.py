@@ -3,8 +3,6 @@
 The supervisor sends a new relay the kept sockets, then the running programs, and then `StartRelay`.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Callable

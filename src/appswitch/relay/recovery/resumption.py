@@ -4,8 +4,6 @@ The other side of a conversation may only keep sending, so the next relay cannot
 conversation passes the same routing and policy as a new one. The file cannot admit anything that they refuse.
 """
 
-from __future__ import annotations
-
 import time
 from collections import deque
 from collections.abc import Callable

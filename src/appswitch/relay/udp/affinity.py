@@ -4,8 +4,6 @@ Each such record is a "pin", stored by `pins.py`. A `Key` is a datagram's addres
 conversation's entry in the connection tracking table.
 """
 
-from __future__ import annotations
-
 from appswitch.model.service import Service, program_of
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.pins import Pins, digest

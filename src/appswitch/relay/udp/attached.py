@@ -1,7 +1,5 @@
 """Finds the programs whose datagrams the relay routes, by id and by address."""
 
-from __future__ import annotations
-
 from appswitch.header.scoped_loopback import SCOPE_SIZE, is_scoped, scope_of
 from appswitch.model.identity import vip_behind
 from appswitch.relay.packets.packets import FourTuple

@@ -6,8 +6,6 @@ only rate-limit a program that changes its sockets very often. Local traffic doe
 `receivers.py` asks the kernel for each new conversation. A cookie is the kernel's id of a socket.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -7,8 +7,6 @@ source ports, and all of them. A limit counts open sockets. A group has room for
 can be found in batches (`reclaiming.py`). This module does no I/O.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field

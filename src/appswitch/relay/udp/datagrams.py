@@ -3,8 +3,6 @@
 No call that sends is trapped: what programs send arrives here as packets from their devices.
 """
 
-from __future__ import annotations
-
 import time
 from dataclasses import dataclass
 

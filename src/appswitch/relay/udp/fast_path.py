@@ -6,8 +6,6 @@ separate packets. A batch that a program sent is forwarded whole. A frame is wha
 IP packet after a prefix, which has a virtio-net header and an Ethernet header if the kind of device uses them.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from contextlib import suppress

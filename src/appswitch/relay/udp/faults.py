@@ -8,8 +8,6 @@ passes too. Datagrams that a program sends to its own ports are never affected.
 `--cut` ends the open conversations, and the client's next datagram begins a new one.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 
 from appswitch.dns.forward import Stats

@@ -4,8 +4,6 @@ Usually `routing.py` routes it. The exceptions are datagrams that continue somet
 another host's answer, one of a conversation from before a restart, and a server's reply from a new port.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from appswitch.model.address import is_link_local

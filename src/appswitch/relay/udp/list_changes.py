@@ -3,8 +3,6 @@
 A dropped conversation is routed again at its next datagram. Those that the list still allows keep their ports.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import dataclass
 

@@ -5,8 +5,6 @@ like a NAT: `sent` is a datagram's addresses and ports as its sender wrote them,
 them. The source port changes only if the receiver could not otherwise tell two conversations apart.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from dataclasses import dataclass
 

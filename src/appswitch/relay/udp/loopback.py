@@ -8,8 +8,6 @@ A kernel without the necessary parts of nftables gets routing rules instead (`li
 ::1, and also divert what a program sends to its own sockets, which the relay then delivers back.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Mapping, Sequence
 

@@ -1,7 +1,5 @@
 """Carries out the routing decisions that reach no instance: a conversation leaves for the outside, or is rejected."""
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 from dataclasses import dataclass

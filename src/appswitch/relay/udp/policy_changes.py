@@ -3,8 +3,6 @@
 A flow's `parties` are its client, server and port. They are None if only the server's host knows both sides.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from appswitch.model.containers.engine_namespace import EngineNamespace

@@ -4,8 +4,6 @@ Those of this host come from the kernel, and those of other hosts from the servi
 address that stands for a part of a virtual IP: one instance, or one host (`model.routing.redirect`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 

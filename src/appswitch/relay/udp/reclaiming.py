@@ -8,8 +8,6 @@ or runs 0.5.0 or older. They count as open, their idle conversations are dropped
 `udp_evicted_unconfirmed`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Hashable
 from functools import partial
 from math import inf

@@ -1,7 +1,5 @@
 """Records the outcome of each new UDP conversation, for `appswitch flows` (see table.telemetry.outcomes)."""
 
-from __future__ import annotations
-
 from appswitch.linux.events import clock
 from appswitch.model.address import unpack
 from appswitch.model.routing.ping import SERVERS_POLICY

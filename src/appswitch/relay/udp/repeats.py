@@ -4,8 +4,6 @@ This serves the commonest case: the server is the only program at its address, i
 rewritten. Whatever may give one port another route is checked again, and then left to `first_datagrams.py`.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from appswitch.dns.forward import Stats

@@ -4,8 +4,6 @@ A client such as a resolver opens a new socket for each exchange, and would pay 
 policy check each time. Which programs have a socket for a datagram is never remembered: it is part of the key.
 """
 
-from __future__ import annotations
-
 from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import NamedTuple

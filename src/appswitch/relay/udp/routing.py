@@ -1,11 +1,8 @@
 """Routes a new UDP conversation: gathers the inputs of the routing decision, and carries out its result."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from random import Random
-from typing import TYPE_CHECKING
 
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.containers import detours
@@ -31,9 +28,7 @@ from appswitch.relay.udp.unlisted_receivers import UnlistedReceivers
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
-
-if TYPE_CHECKING:
-    from appswitch.relay.udp.faults import DatagramFaults
+lazy from appswitch.relay.udp.faults import DatagramFaults
 
 _MAX_ROUND_ROBINS = 65536  # ports of services whose round-robin position is remembered
 

@@ -13,8 +13,6 @@ A port also rests after its last datagram if two programs had it at the same tim
 port after another has closed it can get what is still sent there, as it would without AppSwitch.
 """
 
-from __future__ import annotations
-
 from collections import OrderedDict
 from collections.abc import Callable, Container, Hashable, Iterator
 from itertools import chain, count, islice

@@ -3,8 +3,6 @@
 No datagram is handled here: `datagrams.py` is where they arrive.
 """
 
-from __future__ import annotations
-
 import logging
 import random
 import time
@@ -13,7 +11,6 @@ from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import cached_property
 from types import ModuleType
-from typing import TYPE_CHECKING
 
 from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, ASK, TELL, Datagram
@@ -71,9 +68,7 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import Counters
 from appswitch.table.telemetry.outcomes import Outcomes
-
-if TYPE_CHECKING:
-    from appswitch.relay.udp.faults import DatagramFaults
+lazy from appswitch.relay.udp.faults import DatagramFaults
 
 log = logging.getLogger("appswitch.relay")
 
@@ -292,7 +287,6 @@ class UdpStack:
 
     @cached_property
     def _faults(self) -> DatagramFaults:
-        from appswitch.relay.udp.faults import DatagramFaults  # imported late, because most switches have no faults
 
         return DatagramFaults(
             self._table, self._routes.names, self.flows, self._recorder, self._stats, self._last_old_fault

@@ -1,7 +1,5 @@
 """Notices that an open conversation must be routed again, because what its route depended on has changed."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 from functools import partial
 

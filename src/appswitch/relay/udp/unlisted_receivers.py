@@ -3,8 +3,6 @@
 `other_hosts/receiver_queries.py` holds the datagrams meanwhile.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, replace

@@ -3,8 +3,6 @@
 No label contains a tag, a user, a command or an address.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple

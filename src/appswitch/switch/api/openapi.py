@@ -1,7 +1,5 @@
 """Generates the OpenAPI 3.1 description of the HTTP API from its routes and the types in `documents`."""
 
-from __future__ import annotations
-
 import inspect
 import types
 from typing import Annotated, Any, NotRequired, Union, get_args, get_origin, is_typeddict

@@ -3,8 +3,6 @@
 `server` dispatches HTTP requests with `find`, and `openapi` generates the API's description from `ROUTES`.
 """
 
-from __future__ import annotations
-
 import re
 import time
 from collections.abc import Callable, Iterator

@@ -4,8 +4,6 @@ It serves the whole API on a Unix socket, and only the metrics on an optional TC
 first client, and it exits when it has been idle for a while.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

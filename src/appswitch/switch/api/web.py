@@ -5,8 +5,6 @@ Each connection gets a thread and carries one request. Request size, time and th
 The server takes `MAX_CONNECTIONS` connections, and `MAX_CONNECTIONS_PER_PEER` of one user. Further ones are refused.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import re

@@ -3,8 +3,6 @@
 It finds and closes sockets as `policy apply --cut` does.
 """
 
-from __future__ import annotations
-
 import socket
 
 from appswitch.launch import check_runner

@@ -1,7 +1,5 @@
 """Says where a new fault cannot hold, or is unlikely to match anything, given the programs that run now."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 
 from appswitch.model import faults

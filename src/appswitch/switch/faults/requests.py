@@ -1,7 +1,5 @@
 """Adds, lists and clears injected faults."""
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -9,8 +9,6 @@ Connections that are still connecting, half-closed or queued are closed too, and
 a host that is on standby after `down --force` are cut when its next switch adopts the programs.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

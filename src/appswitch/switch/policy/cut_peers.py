@@ -10,8 +10,6 @@ to the outside. `real_peer` is the (IP, port) that its socket is actually connec
 attributes of a program that policy rules match.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Iterable, Mapping

@@ -1,7 +1,5 @@
 """Finds the sockets that this host's programs have open, and aborts their connections through pidfd_getfd(2) copies."""
 
-from __future__ import annotations
-
 import glob
 import os
 import select

@@ -1,7 +1,5 @@
 """Decides whether the policy allows an open connection whose peer may be only partly known. This does no I/O."""
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.model.policy.groups import GROUP

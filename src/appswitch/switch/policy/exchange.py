@@ -3,8 +3,6 @@
 `cluster/policy_heads.py` describes the records.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from appswitch.cluster.policy_heads import PIECE, CutReport, Head, PolicyFailure, head_of, put_head

@@ -4,8 +4,6 @@ The store (store.py) decides when a signature is needed: whenever the service ta
 *proof* is that authority's signature of one version.
 """
 
-from __future__ import annotations
-
 from appswitch.control.errors import SwitchError
 from appswitch.model.policy.versions import Version
 from appswitch.router import membership

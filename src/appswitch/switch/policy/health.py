@@ -1,7 +1,5 @@
 """Summarizes the state of the access policy and describes its problems, for `status`, `doctor` and the metrics."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Mapping
 from typing import Any
 

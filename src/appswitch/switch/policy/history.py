@@ -4,8 +4,6 @@ The newest version is the current one. A version is *overruled* if the current o
 received it, for example during a partition.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64decode, b64encode
@@ -83,7 +81,7 @@ def load(path: str) -> History:
         if not os.path.lexists(path):
             return History("", {})
         raise SwitchError(f"cannot read {path}, which keeps the policy ({error.strerror}): {remedy}") from None
-    except (ValueError, KeyError, TypeError, RecursionError):
+    except ValueError, KeyError, TypeError, RecursionError:
         raise SwitchError(f"{path}, which keeps the policy, is damaged: {remedy}") from None
 
 

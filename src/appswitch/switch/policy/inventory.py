@@ -4,8 +4,6 @@ The service table has only the servers of other hosts, so those hosts are asked 
 described as a `Party`: the attributes that policy rules match.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any

@@ -4,8 +4,6 @@ These entries reserve names, addresses and tags for certain users and hosts. A p
 model/policy/owners.py makes the decisions; this module applies them to `run` and `tag`.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from appswitch.cluster import member_list

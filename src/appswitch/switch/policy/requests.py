@@ -1,7 +1,5 @@
 """Handles the control requests of `appswitch policy`. The supervisor runs each in a separate process."""
 
-from __future__ import annotations
-
 import os
 from base64 import b64decode
 from typing import Any

@@ -4,8 +4,6 @@ A file lock admits one process at a time. A version is announced last, in this h
 here. To *cut* is to close the open connections that it denies. A *proof* is an admin host's signature of it.
 """
 
-from __future__ import annotations
-
 import datetime
 import fcntl
 import logging
@@ -29,6 +27,7 @@ from appswitch.switch.queries.view import View
 from appswitch.table import changes, compiled
 from appswitch.table.store import Table
 from appswitch.table.telemetry import events
+lazy from appswitch.switch.policy.cut import cut
 
 log = logging.getLogger("appswitch.policy")
 
@@ -251,7 +250,6 @@ class Store:
         exchange.publish(self.table, updated, heads, failure, cut, is_admin=bool(self._admin_secret()))
 
     def _cut_denied(self, version_id: str) -> CutReport:
-        from appswitch.switch.policy.cut import cut  # imported late, because only a change of the policy needs it
 
         return cut(self.view, self.table, version_id)
 

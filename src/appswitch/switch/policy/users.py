@@ -1,7 +1,5 @@
 """Publishes this host's capabilities and user names to all hosts, so that policy rules see one name for a uid."""
 
-from __future__ import annotations
-
 import pwd
 from collections.abc import Iterable
 from contextlib import suppress

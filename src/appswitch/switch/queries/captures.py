@@ -4,8 +4,6 @@ A program sees virtual addresses, but its packets have those of the real socket.
 namespace of its client, and any other is in the host's.
 """
 
-from __future__ import annotations
-
 import socket
 from functools import partial
 from typing import NamedTuple

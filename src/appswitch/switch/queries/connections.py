@@ -5,8 +5,6 @@ program's calls, in BPF maps. The files may be stale, so sock_diag(7) tells whic
 program of an application, such as `shop/api`. All parts of an application share one virtual IP.
 """
 
-from __future__ import annotations
-
 import os
 from collections import defaultdict
 from collections.abc import Callable, Mapping

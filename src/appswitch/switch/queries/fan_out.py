@@ -1,9 +1,7 @@
 """Runs a query on this host and on the other hosts of the cluster. `flows`, `events` and `top` use it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ClusterQuery
@@ -11,10 +9,8 @@ from appswitch.router import other_hosts
 from appswitch.switch.queries.view import View
 from appswitch.table.store import Table
 
-Q = TypeVar("Q", bound=ClusterQuery)
 
-
-def gather(
+def gather[Q: ClusterQuery](
     view: View,
     table: Table,
     query_for: Callable[[str], Q],
@@ -32,6 +28,6 @@ def gather(
     for host, result in replies["answers"].items():
         try:
             on_result(host, result)
-        except (LookupError, TypeError, ValueError, OverflowError, OSError, SwitchError):
+        except LookupError, TypeError, ValueError, OverflowError, OSError, SwitchError:
             replies["problems"][host] = "its response is malformed"
     return [f"host {host} is omitted: {problem}" for host, problem in sorted(replies["problems"].items())]

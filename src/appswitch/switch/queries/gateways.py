@@ -4,8 +4,6 @@ A gateway is a host that carries traffic between the cluster and the outside. A 
 that gateways (those named in `at`) open a port (`outer`) for one of its services (at port `inner`).
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 
 from appswitch.model.address import pack, show

@@ -4,8 +4,6 @@ Each host reads its own records from ring buffer files, and the host that was as
 has a cursor with which the caller can ask for newer records: it holds the count already read from each host's rings.
 """
 
-from __future__ import annotations
-
 import base64
 import json
 import time

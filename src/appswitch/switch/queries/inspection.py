@@ -1,7 +1,5 @@
 """Builds the answer to `appswitch inspect`: `select` finds the target, and `compose` combines its listings' rows."""
 
-from __future__ import annotations
-
 from appswitch.model.address import pack, unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers import detours

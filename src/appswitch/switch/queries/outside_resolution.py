@@ -1,7 +1,5 @@
 """Predicts what a connection to an outside DNS name would do, for `appswitch resolve`. It sends no query."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from appswitch.control.errors import SwitchError

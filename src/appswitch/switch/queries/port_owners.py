@@ -3,8 +3,6 @@
 The switch replaces a program's TCP listener with a Unix socket, so host tools such as `ss -p` cannot show its port.
 """
 
-from __future__ import annotations
-
 from appswitch.linux.process import procfs, program_processes
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import unpack

@@ -1,7 +1,5 @@
 """Finds the problems that the table and the supervisor's state show. `status` adds them to the measured ones."""
 
-from __future__ import annotations
-
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator

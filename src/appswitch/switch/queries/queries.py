@@ -4,8 +4,6 @@ switch/api/documents.py explains each key. Times are ISO 8601 in UTC, and durati
 outlived their switch. *Fenced* ones stalled a worker (a process that answers their calls), and now have their own.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Iterable
@@ -50,6 +48,7 @@ from appswitch.table.store import Table
 from appswitch.table.telemetry import counters, gateway_gauges
 from appswitch.trap import core
 from appswitch.trap.options import requested_transport
+lazy from appswitch.switch.faults.requests import rows
 
 
 class _State(TypedDict):
@@ -130,7 +129,6 @@ def status(view: View, table: Table) -> StatusRow:
 def _injected_faults(table: Table) -> list[documents.FaultDocument]:
     if not table.has_faults():
         return []
-    from appswitch.switch.faults.requests import rows  # imported late, because most switches have no faults
 
     return rows(table)
 

@@ -1,7 +1,5 @@
 """Answers `appswitch reservations`: the names and addresses that stay reserved for absent hosts and ended programs."""
 
-from __future__ import annotations
-
 import math
 import time
 

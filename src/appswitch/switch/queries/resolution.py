@@ -4,8 +4,6 @@ That code decides to `Reach` an instance, `Deny` (by policy), `Refuse` (no liste
 to an endpoint, or go outside: directly, `ByGateway`, or `ByEngine` (over a container engine's network).
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Iterable
 from contextlib import suppress
@@ -77,7 +75,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     client, entry = _find_client(view.entries, wanted, request)
     try:
         name, vip, port, reservation = _parse_target(table, view.entries, request.target, client, entry)
-    except (SwitchError, Refusal):
+    except SwitchError, Refusal:
         caller = _caller(client, entry)
         access = _access(table)
         alias, colon, digits = request.target.lower().partition(":")

@@ -1,7 +1,5 @@
 """Finds the programs whose calls are slow because of their size, for the warnings of `status`."""
 
-from __future__ import annotations
-
 from collections import Counter
 from contextlib import suppress
 

@@ -3,8 +3,6 @@
 It reads /proc and does not ask the tracers, so it also covers those of earlier releases.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 

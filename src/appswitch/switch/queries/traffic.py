@@ -4,8 +4,6 @@
 service. `flow_totals` gives counts and histograms since the switch started.
 """
 
-from __future__ import annotations
-
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from functools import cache

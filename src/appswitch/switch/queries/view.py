@@ -1,7 +1,5 @@
 """The snapshot of the supervisor's state that queries use besides the service table, and helpers that they share."""
 
-from __future__ import annotations
-
 import datetime
 import fcntl
 import ipaddress

@@ -1,7 +1,5 @@
 """Derives a host's membership from the settings of `up` or `join`, and from the membership that it has saved."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 import re
@@ -117,7 +115,7 @@ def default_host_name_in(namespace: int, run_dir: RunDir) -> str:
     try:
         with open("/etc/machine-id", encoding="ascii") as file:
             machine = file.read().strip()
-    except (OSError, UnicodeDecodeError):
+    except OSError, UnicodeDecodeError:
         machine = ""
     digits = hashlib.sha256(os.fsencode(f"{machine} {namespace} {run_dir}")).hexdigest()[:4]
     short = re.sub(r"[^A-Za-z0-9-]", "-", socket.gethostname().partition(".")[0]).strip("-")[:50] or "host"

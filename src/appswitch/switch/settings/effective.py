@@ -3,8 +3,6 @@
 The *keeper* is the process that holds this saved state, and starts each supervisor.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field

@@ -1,7 +1,5 @@
 """Parsers for the values of settings. Each one validates a text and reduces it to its canonical form."""
 
-from __future__ import annotations
-
 import grp
 import ipaddress
 import os
@@ -9,7 +7,7 @@ import pwd
 import re
 import stat
 from collections.abc import Callable
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from appswitch.cluster import ring, serf, token, underlay
 from appswitch.control.errors import SwitchError
@@ -22,12 +20,11 @@ from appswitch.text import duration, listen_address
 from appswitch.text.command_line import either
 from appswitch.text.number import span, whole
 
-T = TypeVar("T")
 _MAX_ID = 2**32 - 2
 _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), "true") | dict.fromkeys(("false", "no", "off", "0"), "false")
 
 
-class Parser(NamedTuple, Generic[T]):
+class Parser[T](NamedTuple):
     """A type of value. `expected` describes it in error messages.
 
     `normalize` returns a text's canonical form. For an invalid text it returns None, or raises ValueError, Refusal
@@ -56,7 +53,7 @@ def group_id(text: str) -> int | None:
     """Return the ID of the group with this name or number, or None if there is no such group."""
     try:
         return grp.getgrnam(text).gr_gid
-    except (KeyError, ValueError):  # ValueError: the text cannot be a name
+    except KeyError, ValueError:  # ValueError: the text cannot be a name
         return whole(text, 0, _MAX_ID)
 
 
@@ -133,7 +130,7 @@ def _publisher(text: str) -> str | None:
     uid, names = whole(user, 0, _MAX_ID), _name_pattern(pattern) if colon else "*"
     try:
         return names and f"{pwd.getpwnam(user).pw_uid if uid is None else uid}:{names}"
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         raise ValueError(f"this host has no user {user!r}: give the number that it has where it publishes") from None
 
 

@@ -1,11 +1,9 @@
 """The settings of `appswitch up`, declared once: flag, help, variable, file key, parser, default and comparison."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Any, Generic, Self, TypeVar, overload
+from typing import Any, Self, overload
 
 from appswitch.cluster import serf as serf_cluster
 from appswitch.control.errors import SwitchError
@@ -21,10 +19,8 @@ from appswitch.switch.user_limits import PER_USER
 from appswitch.text.command_line import Option
 from appswitch.trap.options import ALLOW, AUTO, EGRESS, TRANSPORTS
 
-T = TypeVar("T")
 
-
-class Setting(Option, Generic[T]):
+class Setting[T](Option):
     """One setting. On the class it is this declaration; on a spec it is the converted value, or the default.
 
     The flag `--per-user` has the `key` per-user in the settings file, and the `variable` APPSWITCH_PER_USER.
@@ -99,7 +95,7 @@ class Spec:
     def texts(self, setting: Setting[Any]) -> tuple[str, ...]:
         return self.given.get(setting, setting.default)
 
-    def get(self, setting: Setting[T], if_absent: T) -> T:
+    def get[T](self, setting: Setting[T], if_absent: T) -> T:
         """Return the setting's value if it was given, and otherwise `if_absent` rather than its default."""
         return setting.convert(self.given[setting]) if setting in self.given else if_absent
 

@@ -8,8 +8,6 @@ they got for outside names. The document has these keys:
     evicted      the programs that have lost grants
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from appswitch.cluster import policy_heads

@@ -4,13 +4,12 @@ The next switch connects to a socket in it to adopt the programs. It also preser
 depend on: the file `resolv.conf`, and the mount point `stats`, which is named `aside` here.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket
 from contextlib import ExitStack, suppress
 from pathlib import Path
+lazy import tempfile
 
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
@@ -39,8 +38,6 @@ class StandbyDirectory:
     def create(cls, switch: RunDir | None) -> StandbyDirectory:
         """Create the standby directory of `switch`. For None, create a temporary one that no switch will adopt."""
         if switch is None:
-            import tempfile  # imported late, to save an idle switch's memory
-
             return cls(tempfile.mkdtemp(prefix="appswitch-standby-"))
         os.mkdir(switch.standby, 0o700)
         return cls(switch.standby)

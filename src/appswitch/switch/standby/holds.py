@@ -4,8 +4,6 @@ The document has two lists of holds, each packed and in hex. `held` has those th
 each name that was in use, because its program may end while no switch runs.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 from typing import Any

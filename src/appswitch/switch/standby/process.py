@@ -4,8 +4,6 @@ It is a *worker*, a process that answers such calls, but it refuses new connecti
 calls work as usual, so servers wait in accept() or epoll_wait(), and open connections keep their addresses.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import signal

@@ -4,8 +4,6 @@ A program's memory can block the loop for good, and the standby has no superviso
 thread watches the listener, and takes over when a switch has connected and the loop stays in one system call.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

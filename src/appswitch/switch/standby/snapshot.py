@@ -3,8 +3,6 @@
 It contains none of the switch's settings, rules or cluster state, and no sockets on ports of the host.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket
@@ -147,7 +145,7 @@ class Snapshot:
                     raise OSError("not all of their descriptors arrived: check `ulimit -Hn`")
             with open(fds.pop(0), encoding="ascii") as file:
                 documents = json.load(file)
-        except (OSError, ValueError):
+        except OSError, ValueError:
             for fd in fds:
                 os.close(fd)
             raise

@@ -5,8 +5,6 @@ from, and written to, the store of the *keeper*, the process that holds a copy o
 switch/fd_store.py lists its keys.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

@@ -5,8 +5,6 @@ the other children. A *seed* is the address of a member to join through. The *ri
 key's *wear* is how often it has been used. A *drained* host gets no new connections.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

@@ -1,7 +1,5 @@
 """The states of `cluster.Cluster`: the change that is in progress, what a join requires, and the router's progress."""
 
-from __future__ import annotations
-
 from enum import Enum, auto
 
 

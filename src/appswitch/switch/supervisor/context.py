@@ -1,7 +1,5 @@
 """The objects that the supervisor's components share."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from appswitch.control.paths import RunDir

@@ -3,8 +3,6 @@
 The socket takes `MAX_CLIENTS` connections, and `MAX_CLIENTS_PER_USER` of one user. Further ones are refused.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select
@@ -12,7 +10,6 @@ import socket
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import TypeVar
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
@@ -36,8 +33,6 @@ MAX_RESTRICTED_CLIENTS, MAX_CLIENTS_PER_SANDBOX, _RESTRICTED_REQUEST_LIMIT = 256
 _ACCEPT_RETRY_DELAY = 1.0
 #: How many processes may wait to close one user's files. The switch then takes no descriptors from that user.
 MAX_CLOSERS_PER_USER = 16
-
-_T = TypeVar("_T")
 
 
 class ControlClient:
@@ -94,7 +89,7 @@ def listen(path: str, mode: int, gid: int | None) -> socket.socket:
     return listener
 
 
-def _accept_without_waiting(listener: int, accept: Callable[[], _T]) -> _T:
+def _accept_without_waiting[T](listener: int, accept: Callable[[], T]) -> T:
     with nonblocking.interrupted(listener):  # a sandbox's user may have a copy of its listener
         return accept()
 
@@ -251,7 +246,7 @@ class ControlServer:
     def _on_client(self, client: ControlClient, on_request: OnRequest, events: int) -> None:
         try:
             request = _read_request(client)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except SwitchError as error:
             self.refuse(client, str(error))

@@ -1,11 +1,9 @@
 """Passes each control request to the handler of its type, in the supervisor or in a forked process."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
@@ -15,8 +13,6 @@ from appswitch.switch.supervisor.children.query_processes import QueryProcesses
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.store import Table
-
-R = TypeVar("R", bound=ControlRequest)
 
 
 class Dispatcher:
@@ -39,23 +35,25 @@ class Dispatcher:
             raise SwitchError("this switch runs without the feature that answers the request: use `appswitch up`")
         handler(client, request)
 
-    def on(self, kind: type[R], handler: Callable[[ControlClient, R], None]) -> None:
+    def on[R: ControlRequest](self, kind: type[R], handler: Callable[[ControlClient, R], None]) -> None:
         """Add a handler that runs in the supervisor. It replies now or later, or raises SwitchError to refuse."""
         self._handlers[kind] = handler
 
-    def forked(self, kind: type[R], answer: Callable[[View, R], object]) -> None:
+    def forked[R: ControlRequest](self, kind: type[R], answer: Callable[[View, R], object]) -> None:
         """Add a handler that may be slow. It runs in a forked process, and returns its result."""
         self.on(kind, lambda client, request: self._processes.ask(client, request, lambda view: answer(view, request)))
 
-    def query(self, kind: type[R], answer: Callable[[View, Table, R], object]) -> None:
+    def query[R: ControlRequest](self, kind: type[R], answer: Callable[[View, Table, R], object]) -> None:
         """Add a forked handler that reads the table."""
         self.on(kind, lambda client, request: self.run_query(client, request, answer))
 
-    def run_query(self, client: ControlClient, request: R, answer: Callable[[View, Table, R], object]) -> None:
+    def run_query[R: ControlRequest](
+        self, client: ControlClient, request: R, answer: Callable[[View, Table, R], object]
+    ) -> None:
         """Answer one request in a forked process that reads the table. Raises SwitchError if the fork fails."""
         self._processes.ask(client, request, lambda view: _read_table(answer, view, request))
 
-    def listing(self, kind: type[R], answer: Callable[[View, Table], object]) -> None:
+    def listing[R: ControlRequest](self, kind: type[R], answer: Callable[[View, Table], object]) -> None:
         """Add a forked handler that reads the table, for a request without arguments."""
         self.query(kind, lambda view, table, _: answer(view, table))
 
@@ -64,7 +62,9 @@ class Dispatcher:
         for kind in kinds:
             self._handlers[kind] = partial(self._start_measuring, self._handlers[kind])
 
-    def _start_measuring(self, handler: Callable[[ControlClient, R], None], client: ControlClient, request: R) -> None:
+    def _start_measuring[R: ControlRequest](
+        self, handler: Callable[[ControlClient, R], None], client: ControlClient, request: R
+    ) -> None:
         def on_measured() -> None:
             if client in self._control:
                 try:
@@ -76,7 +76,7 @@ class Dispatcher:
         self._measure(on_measured)
 
 
-def _read_table(answer: Callable[[View, Table, R], object], view: View, request: R) -> object:
+def _read_table[R: ControlRequest](answer: Callable[[View, Table, R], object], view: View, request: R) -> object:
     priority.reset_priority()
     with closing(Table(view.run_dir.table, readonly=True)) as table:  # closing it frees a reader slot
         return answer(view, table, request)

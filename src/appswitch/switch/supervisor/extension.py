@@ -4,8 +4,6 @@ The supervisor calls its extensions in the order of that list. The methods below
 it starts, programs come and go, and an extension's own child process, if it has one, starts and exits.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial

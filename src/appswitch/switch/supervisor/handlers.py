@@ -1,7 +1,5 @@
 """Lists the control requests that the core answers, each with its handler. Extensions add their own."""
 
-from __future__ import annotations
-
 import logging
 from functools import partial
 
@@ -25,6 +23,7 @@ from appswitch.switch.supervisor.programs.launch_requests import LaunchRequests
 from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.upgrade import Upgrader
+lazy from appswitch.switch.faults.requests import answer
 
 
 def add_core_handlers(
@@ -94,7 +93,6 @@ def add_core_handlers(
 
 
 def _answer_about_faults(view: View, request: requests.AddFault | requests.ListFaults | requests.ClearFaults) -> object:
-    from appswitch.switch.faults.requests import answer  # imported late, because most switches have no faults
 
     return answer(view, request)
 

@@ -6,8 +6,6 @@ measured between requests, so an idle switch does not wake up.
 A `crashing` problem ends once the process has run for 10 s.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterator
 from functools import partial

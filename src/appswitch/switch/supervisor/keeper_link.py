@@ -6,8 +6,6 @@ skipped if it has just failed, or if the installation has changed on disk: a res
 are gone, nor upgrade the switch unasked.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

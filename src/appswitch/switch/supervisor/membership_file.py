@@ -4,8 +4,6 @@ A `Membership` has the cluster's keys (`ring`), the addresses of other members (
 (`wear`), and the options of `appswitch up`, each with its `origin`: a settings file's path, or another source.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from dataclasses import replace

@@ -1,7 +1,5 @@
 """Runs policy requests and updates in forked processes, because reading a large policy takes seconds."""
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -1,7 +1,5 @@
 """Records how one process of the switch has answered the supervisor's pings."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -1,7 +1,5 @@
 """Creates the files of the run directory, protects it from removal, and detects a removal nonetheless."""
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -1,7 +1,5 @@
 """Stops the switch: on `down`, on a signal, after the loss of its run directory, or as the last step of an upgrade."""
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable

@@ -5,8 +5,6 @@ and a slow client delays only itself. Its children (`roles`) exit when it does. 
 supervisor, which resumes from the keeper's copy of the state (switch/fd_store.py lists its keys).
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -7,8 +7,6 @@ No router answers the other hosts' probes in between, which takes longer with ea
 to them first, and they wait longer before they declare this host failed.
 """
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing, suppress
 from functools import partial

@@ -3,8 +3,6 @@
 Malformed records are ignored. Extra items at the end of a list are ignored too, so that later versions can add fields.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from ipaddress import ip_address
 from typing import Any
@@ -53,7 +51,7 @@ def gateways(records: Records, own_host: str) -> list[Gateway]:
                     _parse_endpoint(datagrams),
                 )
             )
-        except (TypeError, ValueError, LookupError, OverflowError):
+        except TypeError, ValueError, LookupError, OverflowError:
             continue
     return result
 
@@ -62,7 +60,7 @@ def real_addresses(value: Any) -> list[str]:
     """Return the addresses to which a gateway's record directs other hosts."""
     try:
         return [endpoint.address[0] for item in value[_ENDPOINTS] if (endpoint := _parse_endpoint(item))]
-    except (TypeError, ValueError, LookupError):
+    except TypeError, ValueError, LookupError:
         return []
 
 

@@ -5,8 +5,6 @@ one of them notices the other. Ports are hashed into slots, and a collision only
 The times are monotonic. They are not in LMDB, because each write there invalidates cached routes.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

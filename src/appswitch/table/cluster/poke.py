@@ -4,8 +4,6 @@ This takes microseconds, and never blocks or fails. The router recovers from a l
 when the table's version has changed.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Sequence
 from contextlib import suppress

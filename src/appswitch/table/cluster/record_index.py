@@ -1,23 +1,19 @@
 """Indexes the replicated records of one kind (`records.py`) by the addresses that they contain."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import islice
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from appswitch.table.cluster.records import Records
 from appswitch.table.codec import host_id, pack, unpack
 from appswitch.table.storage import TableStorage, with_prefix
-
-T = TypeVar("T")
 
 #: The kinds of the records that have an `InstanceAddresses` and a `RealAddresses`.
 INSTANCE = "instance"
 HOST_ADDRESSES = "host-addresses"
 
 
-class RecordIndex(Generic[T]):
+class RecordIndex[T]:
     """One index. All share a database, in which the one byte `name` precedes its keys.
 
     `parse` turns a record's host and value into an item, or None. `addresses_of` returns where that is indexed.

@@ -3,8 +3,6 @@
 A value is anything that MessagePack can encode. Readers must validate it, since another host's may be malformed.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping

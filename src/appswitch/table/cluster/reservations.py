@@ -4,8 +4,6 @@ A reservation is written before the claim that it backs, so no reader ever finds
 longer has that claim. Readers that route ignore this flag: they only come here if they have found no claim.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any

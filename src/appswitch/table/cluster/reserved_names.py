@@ -5,8 +5,6 @@ while another host of a secure cluster has or reserves `db`. If there is no inst
 it gives the virtual IP of `db`.
 """
 
-from __future__ import annotations
-
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.instance_address import in_family_of

@@ -1,7 +1,5 @@
 """Stores what every process needs in a secure cluster: the authority's public key, and each host's tunnel address."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from appswitch.model.secure import tunnel

@@ -6,8 +6,6 @@ are the workers' files read, and the result serves all sockets of that time.
 native/core/worker/ends.c also writes entries.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 from collections.abc import Iterator

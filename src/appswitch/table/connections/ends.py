@@ -5,8 +5,6 @@ follow a socket. Ends are written through to a shared file, from which a restart
 `appswitch ps --connections` reads.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

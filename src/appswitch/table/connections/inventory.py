@@ -4,8 +4,6 @@ Workers record each connection in the `ends-*` files. With `--generator kernel`,
 the kernel knows it. Whatever lists or closes connections therefore asks the inventory too.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.table.connections.ends import SocketRecord

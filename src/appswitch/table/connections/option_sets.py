@@ -4,8 +4,6 @@ A program sets the same few options on every connection. So each distinct set of
 and a connection's record has only that number.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Callable, Iterable
 from typing import Final

@@ -3,8 +3,6 @@
 Each worker decides for itself. It also writes a record with the time, from which `appswitch status` reports the node.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Stores the Kubernetes ClusterIPs that this host's node agent has reported. They are not sent to other hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from appswitch.model.containers.engine_namespace import PodFacts

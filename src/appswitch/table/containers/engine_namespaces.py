@@ -3,8 +3,6 @@
 Each is a replicated record (`records.py`), and is indexed here by address, virtual IP, alias and engine name.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 

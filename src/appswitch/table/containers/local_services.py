@@ -5,8 +5,6 @@ containers of this host, a local service never leads to another host, even while
 SERVICE.PROJECT. The names are not replicated.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from appswitch.model.containers import engine_tags

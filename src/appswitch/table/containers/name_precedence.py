@@ -1,7 +1,5 @@
 """Decides for which names the service table answers a container, although its engine's DNS server may know them."""
 
-from __future__ import annotations
-
 from appswitch.model.containers import engine_tags
 from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace

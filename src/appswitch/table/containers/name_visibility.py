@@ -3,8 +3,6 @@
 A `plain` container has no `appswitch.*` label, and its `owner` is its Compose project or Kubernetes namespace.
 """
 
-from __future__ import annotations
-
 from appswitch.model.containers import detours, engine_tags
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.engine_namespace import EngineNamespace

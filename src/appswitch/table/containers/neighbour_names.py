@@ -1,7 +1,5 @@
 """Finds what an engine's DNS server would answer for the names of containers and pods that run under AppSwitch."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from appswitch.model.address import pack, unpack

@@ -1,7 +1,5 @@
 """Decides at which addresses the switch answers DNS itself, and at which port 53 is ordinary traffic."""
 
-from __future__ import annotations
-
 from collections.abc import Container as Addresses
 from functools import cache
 from ipaddress import IPv4Network

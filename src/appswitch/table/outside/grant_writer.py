@@ -3,8 +3,6 @@
 Beyond `MAX_PER_ADDRESS` names of one program for one address, the least recently used are forgotten (`grants_evicted`).
 """
 
-from __future__ import annotations
-
 from array import array
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence

@@ -7,8 +7,6 @@ program's address have changed. Only the relay adds and removes grants (`grant_w
 restored those of adopted programs.
 """
 
-from __future__ import annotations
-
 import mmap
 import os
 import time

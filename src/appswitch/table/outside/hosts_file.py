@@ -1,7 +1,5 @@
 """Reads the names that the host's /etc/hosts gives to outside addresses. Programs resolve those without a query."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Finds the names that an outside address has for a program: in its grants, and in the host's /etc/hosts."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import NamedTuple
 

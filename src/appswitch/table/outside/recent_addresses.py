@@ -1,7 +1,5 @@
 """Stores a bounded set of IPv4 addresses in the service table. When it is full, the oldest are dropped."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from typing import Any
 

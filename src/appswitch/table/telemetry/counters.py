@@ -1,7 +1,5 @@
 """The switch's counters. Each process writes its own memory-mapped file without a lock; any process may read it."""
 
-from __future__ import annotations
-
 import mmap
 import os
 import struct

@@ -1,7 +1,5 @@
 """Tells the reporters of `run --egress-report` (`launch.denial_reporter`) about their programs' denials."""
 
-from __future__ import annotations
-
 import os
 import socket
 from contextlib import suppress

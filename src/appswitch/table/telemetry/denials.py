@@ -1,7 +1,5 @@
 """Stores the recent policy denials for `appswitch denials`. A repeated denial updates one record, which moves last."""
 
-from __future__ import annotations
-
 import hashlib
 import time
 from contextlib import suppress

@@ -3,8 +3,6 @@
 The process that answers DNS queries writes them to a ring buffer (`history.py`) in the table's directory.
 """
 
-from __future__ import annotations
-
 import logging
 import mmap
 import os

@@ -3,8 +3,6 @@
 Programs and services have one ring (`history.py`). Rarer events have another, so that they are not pushed out.
 """
 
-from __future__ import annotations
-
 import fcntl
 import mmap
 import os

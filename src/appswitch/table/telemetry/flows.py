@@ -5,8 +5,6 @@ refusals. Totals for each service and verdict follow: a name, the sum of setup t
 A `Reach` is the routing decision that lets a program connect to a service, and a `row` is an instance of that service.
 """
 
-from __future__ import annotations
-
 import fcntl
 import itertools
 import logging

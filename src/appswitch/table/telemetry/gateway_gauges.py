@@ -1,7 +1,5 @@
 """Gauges of a host's open gateway connections. Each gateway process has a small shared file, locked while it runs."""
 
-from __future__ import annotations
-
 import fcntl
 import mmap
 import os

@@ -7,8 +7,6 @@
 Words have 64 bits. Flows, events and DNS names use such rings. native/core/transports/flows.c also writes records.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Iterator, Sequence

@@ -3,8 +3,6 @@
 A `Party` is a client as the policy sees it, a `row` is an instance of a service, and `to` is the address dialed.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections.abc import Callable

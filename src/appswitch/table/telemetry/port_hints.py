@@ -1,7 +1,5 @@
 """Adds a service's ports, or its address family, to the flow of a client that has tried another one."""
 
-from __future__ import annotations
-
 from functools import lru_cache
 
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT

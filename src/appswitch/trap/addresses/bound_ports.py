@@ -5,8 +5,6 @@ connect() may replace the socket that holds the port. The port then stays reserv
 that its port can be bound again while it is in TIME_WAIT or belongs to a closed listener.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import socket

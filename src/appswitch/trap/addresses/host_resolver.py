@@ -1,7 +1,5 @@
 """Resolves a proxy's name as the host would, by /etc/hosts and then DNS, without ever blocking the worker."""
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ The sockets are really bound to the virtual IP (`own_addresses`). The record is 
 replacement and a listener's connections. It lasts until the program binds that port at its virtual IP or a wildcard.
 """
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds the scope id of the IPv6 link-local addresses that a program sees: an interface's index in its namespace."""
 
-from __future__ import annotations
-
 from socket import SOL_SOCKET
 
 from appswitch.linux.sockets import sockaddr

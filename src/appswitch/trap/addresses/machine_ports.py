@@ -4,8 +4,6 @@ The switch itself listens on the machine for its programs, for other hosts and f
 by the processes that hold them, so this module works only in a child of the supervisor.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Lets a program bind the addresses that it is shown as its own: its hostname's, and its link-local source."""
 
-from __future__ import annotations
-
 from socket import AF_INET, AF_INET6
 
 from appswitch.launch.namespace_setup import LINK_LOCAL_SOURCE

@@ -5,8 +5,6 @@ any port. So accept() shows the later of two such clients under a substitute por
 the true port too, by which the two ends of a connection are matched.
 """
 
-from __future__ import annotations
-
 import random
 import time
 from contextlib import suppress

@@ -8,8 +8,6 @@ So a port is free the moment that it is closed, and a new worker needs no recove
 Parts with `exclusive-ports = "cluster"` also compete with the rows of other hosts. That is no lock.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import os

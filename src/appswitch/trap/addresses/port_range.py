@@ -3,8 +3,6 @@
 They are within ip_local_port_range (ip(7)) and the socket's IP_LOCAL_PORT_RANGE.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import random

@@ -3,8 +3,6 @@
 A listener's native socket is the TCP socket that the program bound. The supervisor holds a copy for the next worker.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import socket

@@ -3,8 +3,6 @@
 Servers tell their clients apart by address and port, so a port must not come round again while its connection is open.
 """
 
-from __future__ import annotations
-
 import random
 from collections.abc import Iterable, Iterator
 from contextlib import suppress

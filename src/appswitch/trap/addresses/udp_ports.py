@@ -3,8 +3,6 @@
 `model.serving.port_blocks` explains how the programs share the range.
 """
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from collections.abc import Iterator

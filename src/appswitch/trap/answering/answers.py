@@ -6,8 +6,6 @@ are queued, and the event loop sends them after the handler has returned.
 native/core/seccomp/answers.c is the C version.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 from collections import deque

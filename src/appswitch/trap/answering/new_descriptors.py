@@ -7,8 +7,6 @@ and uses that number for the process's next new descriptor. If the worker dies i
 answer.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -1,7 +1,5 @@
 """Resumes connects that wait for a service to appear in the service table, which is polled only while one waits."""
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from typing import Final

@@ -5,8 +5,6 @@ file has a *slot* for each unanswered call. If the worker dies, the next one mak
 calls. The watchdog uses the file to find the program that blocks a worker.
 """
 
-from __future__ import annotations
-
 import math
 import mmap
 import os

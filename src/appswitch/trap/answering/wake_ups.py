@@ -5,8 +5,6 @@ processor, so those that compute between their calls, such as gunicorn's workers
 The C extension (native/core/) passes a few calls to `WakeUps.sample`, which then watches how the calling thread runs.
 """
 
-from __future__ import annotations
-
 from functools import partial
 
 from appswitch.linux.process import procfs

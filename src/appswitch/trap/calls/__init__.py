@@ -16,8 +16,6 @@ from `trap/addresses/machine_ports.py`, which knows who listens there, and from 
 this copy of the application has bound. `trap/notices.py` explains a refusal to the user.
 """
 
-from __future__ import annotations
-
 from appswitch.launch import sandbox_filter
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.syscalls.seccomp import Call

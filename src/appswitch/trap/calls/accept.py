@@ -4,8 +4,6 @@ A listener is really a Unix socket. Each entry in its queue is a *carrier*: a Un
 socket (`server_fd`), and its virtual addresses. A *parked* call is one that is left blocked, to answer later.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import math

@@ -8,8 +8,6 @@ or it is exclusive (`trap.addresses.port_claims`). UDP has no listen(), so its b
 reported to the relay, the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
 """
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Container, Iterator

@@ -4,8 +4,6 @@ A connect for which the program waits (`--wait-for`) is held before that. A seco
 `reconnect`.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

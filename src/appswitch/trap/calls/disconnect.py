@@ -8,8 +8,6 @@ end. So the program gets another socket in its place. Threads that are reading o
 therefore made to restart their calls, which then fail on the new one.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import select

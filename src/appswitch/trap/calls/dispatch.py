@@ -9,8 +9,6 @@ outside AppSwitch. A `DirectFirst` is a `Reach` between pods, and a `Translate` 
 ClusterIP. A `Choice` is an address and a port with their decision.
 """
 
-from __future__ import annotations
-
 import errno
 from dataclasses import replace
 from enum import Enum, auto
@@ -44,6 +42,8 @@ from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import Connect, detach
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.gateway import GatewayConnect
+lazy from appswitch.trap.calls import faults
+lazy from appswitch.trap.transports.proxy import ProxyConnect
 
 
 class ConnectStage(Enum):
@@ -158,8 +158,6 @@ def _start(connect: Connect, address: bytes, port: int, decision: Decision) -> i
             flow = connect.flow(address, port).decided(decision)
             GatewayConnect(_detach_for_tunnel(connect, address, port), decision, flow).start()
         case ByProxy():
-            from appswitch.trap.transports.proxy import ProxyConnect  # imported late, because few hosts have a proxy
-
             flow = connect.flow(address, port).decided(decision)
             ProxyConnect(_detach_for_tunnel(connect, address, port), decision, flow).start()
         case GoOutside():
@@ -295,7 +293,6 @@ def _is_held_by_fault(connect: Connect, destination: bytes, port: int, stage: Co
         return False
     if stage in (ConnectStage.DELAYED, ConnectStage.ASKED) or not worker.table.has_faults():
         return False
-    from appswitch.trap.calls import faults  # imported late, because most switches have no faults
 
     fault = faults.take(connect, destination, port) if is_new else faults.holding(connect, destination, port)
     if fault is None:

@@ -1,7 +1,5 @@
 """Passes a program's TCP connections for DNS to the relay, which answers them as it does queries over UDP."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import json

@@ -3,8 +3,6 @@
 Their packets do not show it: ordinary sockets set IPv4's Don't Fragment flag too, and IPv6 has no such flag.
 """
 
-from __future__ import annotations
-
 import sys
 from contextlib import suppress
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_UDP, SO_REUSEADDR, SO_REUSEPORT, SOL_SOCKET

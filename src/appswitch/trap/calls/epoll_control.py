@@ -1,7 +1,5 @@
 """Handles epoll_ctl(), which only `--trap-epoll` traps. The kernel executes it, so its result is the native one."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from appswitch.linux.process import epoll

@@ -8,8 +8,6 @@ Under the kernel generator, connect() succeeds at once despite a fault. A refusa
 a delay holds back the first data. A port on which nothing listens is refused as usual.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from contextlib import suppress

@@ -3,8 +3,6 @@
 `model.routing.host_loopback` decides. The connect has found no listener at the program's own virtual IP.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 from contextlib import suppress

@@ -8,8 +8,6 @@ Only addresses from DNS answers fail. Programs also connect to a fixed address t
 host that is offline.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 from contextlib import closing, suppress

@@ -4,8 +4,6 @@ A `Reach` is the decision to connect to the service, and a `row` describes one i
 connection that brings a listener the server's socket and the addresses.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

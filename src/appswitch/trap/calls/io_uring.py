@@ -9,8 +9,6 @@ ring, and the first one stays open. Doing both in one step would be worse: the k
 But only one step is safe against signals, so it is used once a signal has interrupted one of a program's setups.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from functools import partial

@@ -4,8 +4,6 @@ The worker makes each request in the program's own or nested namespace. The kern
 because the descriptor could be swapped for one of the host's meanwhile.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import fcntl

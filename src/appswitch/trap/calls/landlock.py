@@ -9,8 +9,6 @@ denied, although the program's ruleset allows it. A program can have 64 differen
 restricts itself to yet another set cannot bind any port, nor connect with TCP.
 """
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -68,7 +66,7 @@ def restrict_self(worker: Worker, program: TrappedProgram, call: Call) -> None:
     try:
         if (domain := _domain_of_ruleset(program, call)) is not None:
             _mark(worker, program, call, domain.within(_domain_of_thread(program, call.tid)))
-    except (FileNotFoundError, ProcessLookupError):  # the call was interrupted
+    except FileNotFoundError, ProcessLookupError:  # the call was interrupted
         raise
     except OSError as error:  # failing the call would also cost the program its rules for files
         text = f"this program's own Landlock rules for TCP and UDP are not enforced ({error.strerror})"

@@ -14,8 +14,6 @@ end of its input. A socket has room for only one out-of-band byte, and a second 
 SO_OOBINLINE, the program would read the trigger.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

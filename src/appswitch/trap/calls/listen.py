@@ -5,8 +5,6 @@ The worker keeps the original (*native*) socket listening, so that the port stay
 listener's row is in the service table before listen() returns, so any later connect() finds it.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl
@@ -183,7 +181,7 @@ def _replace_by_listener(
             worker.listeners.shutdowns.add(program, listener, unix_listener.fileno())
             try:
                 program.exchange(call, number, held.fileno(), unix_listener.fileno(), is_single=is_single)
-            except (FileNotFoundError, ProcessLookupError):  # after a signal, the restarted call adopts the listener
+            except FileNotFoundError, ProcessLookupError:  # after a signal, the restarted call adopts the listener
                 other_holder = other_holder or Descriptor(*listener.holder)
             if other_holder is not None:
                 worker.listeners.shared.add(program, listener, unix_listener.fileno(), inode, other_holder)

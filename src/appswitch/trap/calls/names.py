@@ -4,8 +4,6 @@ A record can be lost, for example if a worker died while the disk was full. The 
 127.0.0.1 or as a Unix socket, and servers trust both. So such a connection reports no peer.
 """
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

@@ -4,8 +4,6 @@ The worker makes each call on a copy of the caller's socket. It never lets the k
 descriptor could be swapped meanwhile. A call that would block is parked, and retried when its socket is ready.
 """
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno
@@ -214,7 +212,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, 
         except FileNotFoundError:  # the call was interrupted, so the next one gets the connection
             program.undelivered[cookie_of(sock)] = accepted
             return
-        except (Failure, OSError):
+        except Failure, OSError:
             os.close(connection_fd)  # the kernel drops the connection too
             raise
     fcntl.fcntl(connection_fd, fcntl.F_SETFL, os.O_NONBLOCK if flags & socket.SOCK_NONBLOCK else 0)

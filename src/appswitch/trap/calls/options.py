@@ -5,8 +5,6 @@ the result, and stores the value in its record of the socket (`end`). Options on
 left to the kernel, but are noted (`touch`) so that connect() can copy them.
 """
 
-from __future__ import annotations
-
 import errno
 import select
 import socket

@@ -4,8 +4,6 @@ Programs repeat a connect() to learn the result of a non-blocking one, or becaus
 the answer that TCP would give.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from socket import AF_INET, SOL_SOCKET

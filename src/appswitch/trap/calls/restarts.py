@@ -4,8 +4,6 @@ Both have the same registers, so the thread's stack decides. That is examined on
 result than the first, such as EISCONN.
 """
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Callable

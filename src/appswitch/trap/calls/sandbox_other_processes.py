@@ -4,8 +4,6 @@ The kernel allows these calls on any process of the same user. Their target is i
 change it after the check. `launch/sandbox_filter.py` traps them.
 """
 
-from __future__ import annotations
-
 import errno
 
 from appswitch.launch.sandbox_filter import BY_KIND
@@ -26,7 +24,7 @@ def check_target(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if not only_reads and pid <= _MAX_PID:  # the kernel refuses a negative ID
         try:
             is_own = capabilities.is_target_inside(call.tid, pid, program.diag.fileno())
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             raise Failure(errno.ESRCH) from None
         except OSError:
             is_own = False

@@ -1,7 +1,5 @@
 """Refuses socket() of a 32-bit program, and tells the user why. See `launch/filter_32_bits.py`."""
 
-from __future__ import annotations
-
 import errno
 import socket
 import sys

@@ -4,8 +4,6 @@ A Unix socket cannot stop listening. So it is shut down, and stays in the progra
 listen() or bind(). That call continues with a TCP socket, which has the listener's address and options.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

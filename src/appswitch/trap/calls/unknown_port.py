@@ -5,8 +5,6 @@ this host. So the other hosts that have the virtual IP are queried in the backgr
 waits for the row. In any case it is then routed again.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable
 

@@ -6,8 +6,6 @@ after a signal that may have asked the program to exit.
 A program's `wait_for` has (name, port or 0 for any, the name's predicted virtual IP). See docs/guides/run.md.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import time

@@ -3,8 +3,6 @@
 The program can read the explanation, so it names only instances that the policy and its sandbox let it reach.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import lru_cache

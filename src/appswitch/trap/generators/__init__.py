@@ -4,8 +4,6 @@ Start reading at the interface below. `seccomp`, the default, and `ptrace` imple
 wraps any implementation. A worker extension may add another, as the kernel generator does.
 """
 
-from __future__ import annotations
-
 from typing import Protocol
 
 from appswitch.linux.syscalls.seccomp import Call

@@ -4,8 +4,6 @@ The worker waits only for the installation of a descriptor, within the user's `W
 installation counts as done: the tracer still performs it before it answers the call, and fails the call if it cannot.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import mmap

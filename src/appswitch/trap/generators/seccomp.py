@@ -3,8 +3,6 @@
 native/core/seccomp/notify.c is its C version.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.linux.process import procmem

@@ -3,8 +3,6 @@
 A `Mark` is a state with its reason. The service table stores one for each program and cause, such as CHECK or DRAIN.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

@@ -10,8 +10,6 @@ The policy does not apply to `tcp` and `http` checks. A check's result applies t
 output of a `cmd` check is discarded.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import time
@@ -175,7 +173,7 @@ class ConnectionProbe:
                 self._connect(row, self._sockets.enter_context(carrier))
             except BlockingIOError:
                 self._report(f"the queue of port {row.port} is full")
-            except (ConnectionError, FileNotFoundError):
+            except ConnectionError, FileNotFoundError:
                 worker.listeners.refused(row)
                 continue
             return

@@ -4,8 +4,6 @@
 worker sweeps its listeners. More follow only while a state can change just because time passes.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 

@@ -16,8 +16,6 @@ valid header may number `MAX_LATE_HEADERS` in a worker, or a quarter of its limi
 oldest is closed.
 """
 
-from __future__ import annotations
-
 import _socket
 import logging
 import os
@@ -56,6 +54,7 @@ from appswitch.trap.inbound import successors
 from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.sockets import Admitted, Listener
 from appswitch.trap.worker import Worker
+lazy from appswitch.trap.inbound import header_first
 
 log = logging.getLogger("appswitch.worker")
 
@@ -218,7 +217,6 @@ class Arrivals:
         if acceptor in self._crowded:
             return
         self._crowded.add(acceptor)
-        from appswitch.trap.inbound import header_first  # imported late, because most queues never fill
 
         with suppress(OSError):  # a user's switch may not use eBPF
             header_first.attach(acceptor.fd)

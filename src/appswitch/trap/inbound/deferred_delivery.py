@@ -1,7 +1,5 @@
 """Delivers a connection whose listener has filled or closed while it waited for data (`listeners.deferred`)."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.peer import handoff

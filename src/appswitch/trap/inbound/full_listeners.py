@@ -5,8 +5,6 @@ send its request to a server that may be stuck. A connection that finds the queu
 the queue's length is also read after arrivals, whichever process has queued them, but not more often than `INTERVAL`.
 """
 
-from __future__ import annotations
-
 import os
 import select
 from collections.abc import Callable

@@ -7,8 +7,6 @@ drops the segments behind it too, until TCP has repeated the header. Accepted so
 all of their segments. A classic filter could not tell them from the listener, so this needs root's switch.
 """
 
-from __future__ import annotations
-
 import socket
 
 from appswitch.header.proxy2 import SIGNATURE

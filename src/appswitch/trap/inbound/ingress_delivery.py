@@ -3,8 +3,6 @@
 A `row` describes a listener.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 from collections.abc import Callable, Sequence

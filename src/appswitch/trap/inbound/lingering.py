@@ -4,8 +4,6 @@ A port lingers only while its listener has a *successor*: another listener of th
 Otherwise it must refuse them, so that their clients fail over. A `row` is a listener's entry in the service table.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from typing import NamedTuple

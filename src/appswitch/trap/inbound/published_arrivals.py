@@ -12,8 +12,6 @@ The socket inherits its listener's options, and getsockname() gives the program'
 IPv6 listener has an IPv4 socket, so IPPROTO_IPV6 options fail on it. A link-local client's scope is `as0`.
 """
 
-from __future__ import annotations
-
 import _socket
 import contextlib
 import logging

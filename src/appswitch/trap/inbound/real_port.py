@@ -7,8 +7,6 @@ that each header must contain. A new epoch would reject the headers that are in 
 A listener's `row` is its entry in the service table. `row.real` is its real port's address and number, or ("", 0).
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

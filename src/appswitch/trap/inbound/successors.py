@@ -7,8 +7,6 @@ An outside client reaches only a program that publishes the port wherever the ol
 the client's tags are unknown, so the policy must be unable to tell the successor from the closed listener.
 """
 
-from __future__ import annotations
-
 import _socket
 
 from appswitch.model.address import is_loopback

@@ -5,8 +5,6 @@ namespace if another worker serves the client, or if the client has exited. So e
 that is never waited on. The kernel removes the entry when the socket's last descriptor is closed (epoll(7)).
 """
 
-from __future__ import annotations
-
 import os
 import select
 from contextlib import suppress
@@ -61,7 +59,7 @@ class AcceptedSockets:
         fd = self._epolls.get(program)
         try:
             return epoll.data_of(self._link(program) if fd is None else f"/proc/self/fdinfo/{fd}")
-        except (FileNotFoundError, ProcessLookupError, PermissionError):
+        except FileNotFoundError, ProcessLookupError, PermissionError:
             return set()  # it has accepted none, or its worker is restarting
 
     def forget_program(self, program: int) -> None:

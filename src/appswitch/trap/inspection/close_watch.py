@@ -1,7 +1,5 @@
 """Reports when the last descriptor of a socket is closed, in any process. An inotify(7) watch does not keep it open."""
 
-from __future__ import annotations
-
 import os
 import struct
 from collections.abc import Callable

@@ -5,8 +5,6 @@ the program has created since (linux/process/epoll_marks.py). The kernel assigns
 usually has the number of an earlier one, or one near that of the next socket.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterable
 from contextlib import suppress

@@ -5,8 +5,6 @@ If it succeeds, the socket is in the program's epoll for a moment, and must not 
 always reports EPOLLHUP, so it listens meanwhile. That is why only a socket that has been replaced is probed.
 """
 
-from __future__ import annotations
-
 import _socket
 import fcntl
 import socket

@@ -12,8 +12,6 @@ native/core/transports/epoll_records.c does the same.
 The epoll is also listed for a socket that has `EPOLLONESHOT`.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import select

@@ -15,8 +15,6 @@ descriptors and keeps creating epolls. Without the epoll reader, it also happens
 - The process has an epoll and 1,024 file descriptors.
 """
 
-from __future__ import annotations
-
 import _socket
 import fcntl
 import os

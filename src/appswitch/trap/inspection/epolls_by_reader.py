@@ -5,8 +5,6 @@ more. It names an epoll only by its identity. The descriptor that leads to it is
 Whenever the reader has no answer, the methods of `Epolls` take over.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Callable, Iterable, Iterator

@@ -9,8 +9,6 @@ in a row. The clients without a placeholder are nginx, HAProxy and Go programs t
 For them, poll() reports an error for a moment, which they survive.
 """
 
-from __future__ import annotations
-
 import time
 from typing import Final
 

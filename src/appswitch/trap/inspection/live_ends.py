@@ -5,8 +5,6 @@ which takes milliseconds. So a sweep lists only the programs that have made many
 The ends of the remaining programs count as open.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Mapping
 

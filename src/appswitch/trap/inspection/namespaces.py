@@ -4,8 +4,6 @@ The switch's own sockets belong to the host's namespace. Each program has its ow
 `unshare -n`, bubblewrap and the sandboxes of browsers and build tools do.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import functools

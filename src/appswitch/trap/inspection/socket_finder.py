@@ -3,8 +3,6 @@
 The worker keeps no copy of such a socket, because that would hide the program's close() from its peer and its epolls.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Finds out from /proc whether a program's processes still have a socket, because close() is not trapped."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Iterator
 from typing import NamedTuple

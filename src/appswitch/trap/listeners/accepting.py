@@ -3,8 +3,6 @@
 To *park* a trapped call is to leave it unanswered, so that its thread stays blocked.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -5,8 +5,6 @@ A connection that is queued nevertheless, as by a gateway or after a wait for qu
 it out. Such a listener gets only TCP connections, whose age the kernel knows. So no deadline has to be passed on.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

@@ -7,8 +7,6 @@ generator. Such a receiver cannot keep the listener alive either, because the sw
 program that created it exits.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 

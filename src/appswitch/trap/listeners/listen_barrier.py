@@ -7,8 +7,6 @@ A host that holds a refusal lease asks again once that is withdrawn (`other_host
 The wait is usually a few milliseconds. If the name runs on more than 64 other hosts, listen() does not wait.
 """
 
-from __future__ import annotations
-
 import time
 from functools import partial
 

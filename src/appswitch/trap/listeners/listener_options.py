@@ -9,8 +9,6 @@ handshake (`transports.acceptors`), and TCP_DEFER_ACCEPT makes it hold the conne
 the target of a symbolic link below the run directory, which is the current directory.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import struct

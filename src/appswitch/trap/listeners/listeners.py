@@ -9,8 +9,6 @@ that would keep it open. Only a blocked accept() does, as without AppSwitch, and
 socket (`shared_listeners`).
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import logging

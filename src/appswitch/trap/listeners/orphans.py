@@ -5,8 +5,6 @@ so the supervisor saves its last row in a file, from which workers learn whose i
 Unix socket.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -38,7 +36,7 @@ def read(run_dir: str, cookie: int) -> Service | None:
     """Return the last row of the orphan with this SO_COOKIE, or None if there is none."""
     try:
         return read_service(_row_path(run_dir, cookie).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

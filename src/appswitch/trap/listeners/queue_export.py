@@ -4,8 +4,6 @@ Only a worker can see into an accept queue: it takes each connection out and put
 the order. The requesting process (`fetch`) gets copies from the worker (`QueueExport`), so nothing is lost if it dies.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select
@@ -126,7 +124,7 @@ class QueueExport:
             for fd in fds:
                 os.close(fd)
 
-    def _held(self) -> Generator[Queued, None, None]:
+    def _held(self) -> Generator[Queued]:
         """Yield the connections that wait in this worker, for queue space or for their clients' data."""
         for fd, (row, addresses) in self._worker.backlog_waiters.held.items():
             yield fd, row.program, addresses
@@ -135,7 +133,7 @@ class QueueExport:
         for fd, deferred in self._worker.deferred.items():
             yield fd, deferred.row.program, deferred.addresses
 
-    def _rotate(self, fd: int, length: int, prune: bool) -> Generator[Queued, None, None]:
+    def _rotate(self, fd: int, length: int, prune: bool) -> Generator[Queued]:
         """Yield each of at most `length` connections in a listener's queue, and put it back afterwards."""
         worker, sock = self._worker, view(fd)
         if (listener := worker.listeners.of(cookie_of(sock), sock)) is None:

@@ -4,8 +4,6 @@ No client's handshake reaches the program's own socket, so the kernel enforces n
 because servers treat a failure as fatal.
 """
 
-from __future__ import annotations
-
 import ctypes
 import errno
 import logging

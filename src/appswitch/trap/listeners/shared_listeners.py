@@ -12,8 +12,6 @@ The next worker's copy waits in the queue of a socket that the supervisor holds.
 the worker can close that one at once.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

@@ -4,8 +4,6 @@ shutdown() is not trapped, because programs call it on every connection. An epol
 lasts as long as the socket, and does not keep that open.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

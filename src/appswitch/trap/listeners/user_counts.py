@@ -7,8 +7,6 @@ right when a worker is replaced, and any worker may remove the links of closed l
 A link that cannot be made, as on a full disk, is not counted. Each worker therefore also applies the limit by itself.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Container
 from contextlib import suppress

@@ -11,8 +11,6 @@ A port that the kernel chose gets no copy, because test suites would report it a
 than 512 free descriptor numbers below the copies' range.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Collection

@@ -1,7 +1,5 @@
 """The interface of a connect that continues while its program holds a placeholder."""
 
-from __future__ import annotations
-
 from typing import Any, Protocol
 
 from appswitch.trap.program import TrappedProgram

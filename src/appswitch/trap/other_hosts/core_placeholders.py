@@ -4,8 +4,6 @@ The core adds them to `Worker.background`, and completes them (native/core/trans
 is slow, or is used by Python is *escalated*: a `transports.background.BackgroundConnect` takes its place.
 """
 
-from __future__ import annotations
-
 import select
 import time
 from collections.abc import Callable, Mapping, Sequence

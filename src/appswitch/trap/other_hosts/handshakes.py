@@ -5,8 +5,6 @@ A handshake that fails, is slow, is interrupted, or is looked up
 by Python is *escalated*: it leaves this table, and Python continues it as if it had started it.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import time

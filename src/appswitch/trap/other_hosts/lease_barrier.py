@@ -7,8 +7,6 @@ The port therefore works at a client's first attempt. The delay is one round tri
 has just become unreachable.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 

@@ -3,8 +3,6 @@
 Nothing here blocks or fails. If the relay or other hosts are down, no answer comes, and the caller's timeout applies.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable

@@ -6,8 +6,6 @@ in the SYN (RFC 7413 without its cookie), which saves a round trip, or else befo
 an instance's entry in the service table, and `row.real` the host address and port at which it is reached.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -3,8 +3,6 @@
 A worker writes the file when it exits in order, and its successor reads it once. Sockets are identified by SO_COOKIE.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import time

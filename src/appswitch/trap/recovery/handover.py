@@ -4,8 +4,6 @@ They travel in the buffers of each program's socket pairs, which the supervisor 
 each is delivered once, and no copy stays behind to delay its close.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import socket

@@ -3,8 +3,6 @@
 That happens when the switch goes down while programs keep running, and again when the next switch adopts them.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from typing import Any

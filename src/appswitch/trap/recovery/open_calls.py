@@ -4,8 +4,6 @@ The kernel delivers a call only once. But a thread that is stopped by ptrace lea
 the tracer detaches. The program notices nothing.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Iterable
 

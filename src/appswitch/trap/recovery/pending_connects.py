@@ -3,8 +3,6 @@
 The program of each holds a *placeholder*, a socket that stays in SYN_SENT.
 """
 
-from __future__ import annotations
-
 import _socket
 import time
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Records the descriptors that a worker installs for trapped calls, in a file that outlives it (`new_descriptors`)."""
 
-from __future__ import annotations
-
 import mmap
 import struct
 from typing import Final

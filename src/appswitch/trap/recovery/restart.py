@@ -3,8 +3,6 @@
 A *placeholder* is a socket that stays in SYN_SENT while the worker connects another.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from itertools import chain

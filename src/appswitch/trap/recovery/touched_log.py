@@ -4,8 +4,6 @@ The sockets have the values themselves, but the kernel does not report which opt
 must copy exactly those to a socket's replacement.
 """
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Callable, Iterator, Mapping
 

@@ -13,8 +13,6 @@ does not release the held thread.
 The thread's connects then wait as with `--wait-in-background`, for the length of `--wait-timeout`.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 from collections.abc import Iterable

@@ -12,8 +12,6 @@ scan has found can still lose its first call, if the signal comes before the wor
 handler just after a call is unprotected for up to a second.
 """
 
-from __future__ import annotations
-
 import heapq
 import time
 from collections.abc import Callable

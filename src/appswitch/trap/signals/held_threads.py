@@ -5,8 +5,6 @@ thread with ptrace, which keeps its signals pending. A thread can have only one 
 the moment in which it changes hands. It then repeats its call, and waits there until the tracer unblocks them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial

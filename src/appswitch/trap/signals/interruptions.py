@@ -6,8 +6,6 @@ where a second call would fail. Nothing can recognize them for accept(), so a pr
 calls gets new descriptors in one atomic step for a while (`trap.answering.new_descriptors`).
 """
 
-from __future__ import annotations
-
 import errno
 import time
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Reads from /proc which signals of children and timers a process handles, and what it runs."""
 
-from __future__ import annotations
-
 import signal
 from typing import NamedTuple
 
@@ -69,7 +67,7 @@ def read(pid: int) -> InspectedProcess | None:
     """Return a snapshot of a process, or None if it has exited or cannot be inspected."""
     try:  # the process's own file takes longer, because it sums up all threads
         parent, flags, threads, code, stack, handled = procfs.stat_numbers(f"{pid}/task/{pid}", *_FIELDS)
-    except (OSError, IndexError):
+    except OSError, IndexError:
         return None
     if not stack:  # it has no memory, during its exit or an exec
         return None

@@ -1,7 +1,5 @@
 """Has a program's signal tracer examine the processes in which the worker finds handlers (`handler_search`)."""
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import deque

@@ -1,7 +1,5 @@
 """A worker's side of the link to a program's signal tracer (`trap.tracer.signal_tracer`)."""
 
-from __future__ import annotations
-
 import ctypes
 import itertools
 import socket

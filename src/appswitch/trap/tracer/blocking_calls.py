@@ -3,8 +3,6 @@
 signal(7) lists the calls that fail with EINTR even if no handler runs. The kernel restarts all others by itself.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import os

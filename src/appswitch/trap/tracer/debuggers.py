@@ -3,8 +3,6 @@
 An earlier moment is not safe: a debugger may be about to attach to a thread that the tracer has just left for it.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 
 from appswitch.linux.events.timers import Timer, Timers

@@ -8,8 +8,6 @@ The threads of a released process are stopped, and the tracer detaches from each
 a process again as it finds any other.
 """
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 from dataclasses import dataclass

@@ -5,8 +5,6 @@ thread's next system call, makes it ask with sigaction() first. That takes a fra
 moment at which the thread depends on the tracer.
 """
 
-from __future__ import annotations
-
 import math
 import struct
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Controls a thread that ptrace has stopped in a system call: answers it, continues it, or makes it run other calls."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

@@ -1,7 +1,5 @@
 """Installs a descriptor in a thread stopped by ptrace, which is made to create a socket pair and receive it there."""
 
-from __future__ import annotations
-
 import errno
 import os
 import resource

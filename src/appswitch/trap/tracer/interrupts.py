@@ -4,8 +4,6 @@ A call such as epoll_wait() starts its timeout again after a stop, and the kerne
 thread in such a call is watched in /proc, and is stopped when it has just begun its next one.
 """
 
-from __future__ import annotations
-
 import math
 import os
 import time

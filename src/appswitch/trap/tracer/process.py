@@ -3,8 +3,6 @@
 It lives as long as the program. To *park* a call is to let its stopped thread sleep, so that signals reach it.
 """
 
-from __future__ import annotations
-
 import errno
 import itertools
 import mmap

@@ -8,8 +8,6 @@ That starts the call's timeout again. So a signal tracer lets an epoll_wait() wi
 the process has a handler and must therefore expect that. An event loop then computes how much time is left.
 """
 
-from __future__ import annotations
-
 import errno
 import math
 import signal

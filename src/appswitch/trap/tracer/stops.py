@@ -1,7 +1,5 @@
 """Reads the stops and exits of traced threads with waitid(2)."""
 
-from __future__ import annotations
-
 import errno
 import os
 import signal

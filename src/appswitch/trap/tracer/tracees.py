@@ -4,8 +4,6 @@ The tracer attaches with the switch's privileges, so that set-user-ID files keep
 wherever a worker may read. The kernel then checks no ownership for root's switch, so `Scope` does.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Formats trapped calls as strace(1) does. This module does no I/O: the caller passes the bytes read and written."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os

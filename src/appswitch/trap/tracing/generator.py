@@ -4,8 +4,6 @@ A result of `?` means that the switch does not know the result, either because i
 (`native`), or because a signal ended the call (`interrupted`).
 """
 
-from __future__ import annotations
-
 import datetime
 import errno
 import time
@@ -194,7 +192,7 @@ class TracingGenerator:
         try:
             with self._program.socket_of(call) as sock:
                 return is_nested(sock)
-        except (Failure, OSError):
+        except Failure, OSError:
             return False  # it is closed, or not a socket
 
     def _describe_connection(self, call: Call, address: tuple[bytes, int]) -> str:

@@ -1,7 +1,5 @@
 """Sends the lines of a trace to the process that writes them. If that is slow or gone, lines are dropped instead."""
 
-from __future__ import annotations
-
 import socket
 from contextlib import suppress
 

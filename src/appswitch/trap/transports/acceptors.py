@@ -7,8 +7,6 @@ moves on to the acceptors of the next *index*, which are created on demand.
 The functions return a `Connection`.
 """
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import functools

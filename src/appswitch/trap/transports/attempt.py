@@ -4,8 +4,6 @@ A socket is *native* if it belongs to the program's own network namespace, and i
 place.
 """
 
-from __future__ import annotations
-
 import _socket
 import copy
 import errno

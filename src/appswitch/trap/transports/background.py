@@ -16,8 +16,6 @@ cannot travel in the SYN: bit 0 of the host's `net.ipv4.tcp_fastopen` is off, th
 dropped such packets in the last 10 minutes.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -1,7 +1,5 @@
 """A connect that continues without a trapped call. `background` and the kernel generator report its outcome."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import socket

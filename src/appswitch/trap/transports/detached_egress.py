@@ -1,7 +1,5 @@
 """Completes a `DetachedConnect` to an address outside AppSwitch, as `egress` does a trapped one."""
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -4,8 +4,6 @@
 serves a program by ptrace instead of seccomp, and replaces its descriptors with a delay.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 

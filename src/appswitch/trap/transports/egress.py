@@ -4,8 +4,6 @@ For a container, the socket is made in the network namespace that its *engine* (
 `Attempt` is the trapped connect(), and a `Flow` is its record for `appswitch flows`.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -4,8 +4,6 @@ A *plan* has all that `egress.connect` derives from a routing decision. The core
 is cached and the DNS names behind it are unchanged.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from functools import partial

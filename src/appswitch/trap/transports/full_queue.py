@@ -10,8 +10,6 @@ parked. Any other succeeds at once, and the connection waits in the switch. A re
 until that has been queued.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import select

@@ -4,8 +4,6 @@ A socket that is connected to the gateway is writable, and would report success 
 `background` until the gateway has reported the outcome of its own connect().
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -4,8 +4,6 @@ The program holds a placeholder (`background`), so its own timeout can fire, and
 yet, so the server never sees a client that has given up. Whenever there may be space, the connect is routed anew.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 from collections.abc import Callable

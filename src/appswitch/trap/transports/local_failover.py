@@ -1,9 +1,7 @@
 """Offers a connection to a service's instances on this host, in order, until one takes it."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
-from typing import Generic, NamedTuple, TypeVar
+from typing import NamedTuple
 
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
@@ -14,12 +12,11 @@ from appswitch.trap.options import unix_is_wanted
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
-T = TypeVar("T")
 #: What connecting to the Unix socket of a closed listener raises.
 CLOSED = (ConnectionRefusedError, FileNotFoundError)
 
 
-class OfferResult(NamedTuple, Generic[T]):
+class OfferResult[T](NamedTuple):
     #: The instance that took the connection, and what `hand_over` returned for it.
     taken: tuple[Service, T] | None
     #: The instances whose accept queues were full.
@@ -28,7 +25,7 @@ class OfferResult(NamedTuple, Generic[T]):
     remote: Sequence[Service] = ()
 
 
-def offer(
+def offer[T](
     worker: Worker,
     ordered: Sequence[Service],
     hand_over: Callable[[Service], T],

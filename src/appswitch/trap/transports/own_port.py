@@ -5,8 +5,6 @@ from a Unix listener. The caller's socket is connected to it, and the worker acc
 that arrives there is closed.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import struct

@@ -4,8 +4,6 @@ Node.js gives each address of a name 250 ms, then closes its socket and tries th
 A connect to an address that has had the tunnel before is a retry, and gets a new one, because the old may be stuck.
 """
 
-from __future__ import annotations
-
 import _socket
 from dataclasses import dataclass
 from itertools import islice

@@ -4,8 +4,6 @@ The two paths need sockets of different network namespaces, so the connect runs 
 has worked, connects to that destination take the usual, faster way for a while. A `Choice` is one thing to try.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 from collections.abc import Iterator, Sequence

@@ -5,8 +5,6 @@
 All of that runs in the `background`, because the socket is writable long before the tunnel is open.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

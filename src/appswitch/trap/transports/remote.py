@@ -10,8 +10,6 @@ Few non-blocking clients tolerate seeing the first instance's error. All others 
 answered (`inspection.failover_clients`).
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import fcntl

@@ -6,8 +6,6 @@ is the TCP socket that it bound (`own_port`). Otherwise it is one of the worker'
 server's socket to the server.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket

@@ -12,8 +12,6 @@ Even with `--transport unix`, a connection is TCP if the client's socket cannot 
 - It is in an epoll with `EPOLLONESHOT`, and has already fired.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import socket

@@ -1,7 +1,5 @@
 """The known reasons for which a program can fail more often than natively. Any other excess is an error."""
 
-from __future__ import annotations
-
 from dataclasses import dataclass
 
 from .trial import QUICK_REFUSAL, SIGNALS, UPLOAD, Outcome, Situation, Trial

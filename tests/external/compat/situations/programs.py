@@ -1,7 +1,5 @@
 """The programs, and the situations that apply to each. Retries are off, because they would hide a failure."""
 
-from __future__ import annotations
-
 from .runs import COMPLETE, prints, receives, through_proxy
 from .trial import QUICK_REFUSAL, REFUSING_INSTANCE, SIGNALS, SILENT_INSTANCE, SLOW_RECEIVER, UPLOAD, Trial
 

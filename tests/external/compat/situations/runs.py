@@ -4,8 +4,6 @@ A command is split as a shell would. It runs in a directory that has the files o
 the directory of what was installed or built.
 """
 
-from __future__ import annotations
-
 import contextlib
 import re
 import shlex

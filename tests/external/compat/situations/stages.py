@@ -1,7 +1,5 @@
 """Arranges a situation in a lane, and runs trials there. The trials share the switches and the server."""
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 import subprocess

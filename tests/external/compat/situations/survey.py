@@ -1,7 +1,5 @@
 """Runs trials in all their lanes, and prints each outcome."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The situations, and what is declared and recorded about one program in one of them."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass
 

@@ -1,7 +1,5 @@
 """The systems, where their parts run, and what is checked."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Runs a system on hosts that each have a copy of its folder, with the commands that its user would type."""
 
-from __future__ import annotations
-
 import contextlib
 import os
 import pwd

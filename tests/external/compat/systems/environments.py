@@ -1,7 +1,5 @@
 """Gives each system from PyPI a virtual environment of its own, with the versions that its files pin."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Starts a system, checks it, and recovers it from the loss of a host."""
 
-from __future__ import annotations
-
 import json
 import re
 import tempfile

@@ -1,7 +1,5 @@
 """Installs the systems, and runs one after another."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 

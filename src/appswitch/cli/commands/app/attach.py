@@ -3,8 +3,6 @@
 It never holds the application, so leaving it stops nothing.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

@@ -1,7 +1,5 @@
 """`appswitch app browse`: opens a browser window whose localhost is one copy's (`features/apps/browse/`)."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import socket

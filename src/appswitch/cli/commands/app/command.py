@@ -3,8 +3,6 @@
 A part is one entry of the application file. A copy is one running instance of that file.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.cli.commands.app import (

@@ -4,8 +4,6 @@ A copy is one named, running instance of an application file. Its `StateDir` hol
 runner is the background process that supervises its parts, the file's entries.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -3,8 +3,6 @@
 The runner, the process that supervises an application's parts, replaces the instances and logs each step.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """The options `--docker` and `--no-docker` of `appswitch app`, which give each copy its own containers and data."""
 
-from __future__ import annotations
-
 import os
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """`appswitch app focus`: chooses the copy (one running application) that the host's plain `localhost` leads to."""
 
-from __future__ import annotations
-
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.output.formatting import report

@@ -5,8 +5,6 @@ A part is one entry of the application file, and a copy is one running instance 
 The option adds to the file's `host-ports`, so the parts reach the ports of both.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 

@@ -4,8 +4,6 @@ A host remembers the parts that `--only` has named (`part_set.py`), and the clus
 singleton (`model/apps/singletons.py`).
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress

@@ -4,8 +4,6 @@ They read none of the application's files, so `restart` and `up` apply no edit o
 instances that are down, so it needs no further right and no new runner.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 import time

@@ -1,7 +1,5 @@
 """Passes a change of `appswitch allow` on to the runners of sandboxed copies, so that no restart inside undoes it."""
 
-from __future__ import annotations
-
 from collections.abc import Collection
 from contextlib import closing
 

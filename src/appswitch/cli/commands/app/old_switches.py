@@ -3,8 +3,6 @@
 Otherwise it is left alone, because it still serves its programs.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Collection, Iterator, Sequence

@@ -1,7 +1,5 @@
 """Prints the output, the URLs and the states of an application's parts for `appswitch app`, in colour."""
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Iterable, Mapping

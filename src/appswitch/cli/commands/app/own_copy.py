@@ -5,8 +5,6 @@ up. Its own variables have those that the application's files had when `app run`
 ones that the runner has last received from outside.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import closing
 from pathlib import Path

@@ -3,8 +3,6 @@
 It chooses the switch and the directory of a copy, and stops the copies that this one replaces.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """What `appswitch app up` says about plain `localhost`, which leads to the *focused* one of an application's copies."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple

@@ -4,8 +4,6 @@ A command is remembered for one folder in all worktrees of a repository. A confi
 the settings of its sandbox, because its programs can rewrite the files that tell its repository.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any

@@ -5,8 +5,6 @@ application, identified by `plan.digest`. Its runner, spawned on demand, is the 
 program is `managed` if a runner has started it.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import time

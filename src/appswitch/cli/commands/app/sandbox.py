@@ -3,8 +3,6 @@
 A confined program can rewrite the application's files, so every command that loads them goes through `Confiner`.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path

@@ -4,8 +4,6 @@ They send a `StartRequest` to the runner, the background process that supervises
 the application. `has_joined` means that it was already up. A "distributed" copy has parts on other hosts (--only).
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import subprocess

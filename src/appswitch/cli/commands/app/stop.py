@@ -4,8 +4,6 @@ Normally the application's runner, the process that supervises them, does that. 
 leftover processes itself. A copy is one running application, and `keys` selects some of its parts, or all if None.
 """
 
-from __future__ import annotations
-
 import os
 import time
 from collections.abc import Collection, Sequence

@@ -1,7 +1,5 @@
 """Chooses the switches on which an `appswitch app` command acts, and starts one for a copy if needed."""
 
-from __future__ import annotations
-
 import os
 from collections.abc import Sequence
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Formats the tables of `appswitch app ps` and `check` for the terminal."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.cli.commands.app.output import color_states

@@ -4,8 +4,6 @@
 part's dependencies and then executes it. A `ONCE` part runs to completion; an `EXTERNAL` one is only waited for.
 """
 
-from __future__ import annotations
-
 import grp
 import os
 import pwd

@@ -3,8 +3,6 @@
 A command is remembered only once it has started, so that a mistake does not replace one that works.
 """
 
-from __future__ import annotations
-
 import os
 import shutil
 from collections.abc import Sequence

@@ -3,8 +3,6 @@
 A part is an entry of the application file, and a copy is one running application.
 """
 
-from __future__ import annotations
-
 import math
 import shlex
 import time

@@ -1,7 +1,5 @@
 """`appswitch policy suggest --allow-list`: prints the outside destinations that a program of this host has used."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Sequence
 from datetime import datetime

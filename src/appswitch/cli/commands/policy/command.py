@@ -4,8 +4,6 @@ Without a policy the "group rule" decides, which is based on the programs' group
 option --cut also closes the open connections that a new policy denies; "unjudged" are those that it could not decide.
 """
 
-from __future__ import annotations
-
 import os
 import pwd
 import time
@@ -30,6 +28,8 @@ from appswitch.model.policy.verdict import Policy
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, compress, is_behind
 from appswitch.text.diagnostics import one_line
 from appswitch.text.documents import indented
+lazy from appswitch.cli.commands.policy.allow_list import suggest_list
+lazy from appswitch.cli.commands.policy.observed import observe
 
 _NO_POLICY = "There is no policy: the group rule decides."
 _MAX_LINES = 50  # of one list
@@ -42,7 +42,6 @@ _ROLLOUT_TIMEOUT, _POLL_INTERVAL = 20.0, 0.1
 
 
 def _suggest(values: Values, args: list[str]) -> int:
-    from appswitch.cli.commands.policy.observed import observe  # imported late, because it loads parts of the switch
 
     if args and not values.flag(_ALLOW_LIST):
         raise UsageError(f"write policy suggest, or policy suggest {_ALLOW_LIST} [PROGRAM]")
@@ -60,7 +59,6 @@ def _suggest(values: Values, args: list[str]) -> int:
 
 
 def _suggest_allow_list(values: Values, program: str | None) -> int:
-    from appswitch.cli.commands.policy.allow_list import suggest_list
 
     result = suggest_list(lambda message: ask(values, message), program, values.seconds("--since", 0, _MAX_SINCE))
     return _print_suggestion(values, {"text": result.text(), **result._asdict()})
@@ -156,7 +154,7 @@ def _read_policy(path: str) -> str:
 def _is_user(name: str) -> bool:
     try:
         pwd.getpwnam(name)
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return False
     return True
 

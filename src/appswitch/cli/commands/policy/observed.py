@@ -5,8 +5,6 @@ A `Party` is a program as a policy sees it. A gap is a warning that some traffic
 has a client outside of AppSwitch, and "egress" and "gateway" have a server there.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime

@@ -4,8 +4,6 @@ The switch only supplies the inventory; the decisions are made here. A `Party` i
 it. It is `groups_only` if its host runs 0.1.0, which has no policies.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Network

@@ -1,7 +1,5 @@
 """Finds the browser that `BROWSER` names, or else an installed one, and tells its kind and its packaging."""
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

@@ -4,8 +4,6 @@ Standard input is a SOCK_SEQPACKET socket, on which each message of the proxy br
 process exits when the proxy or the runner does. It imports everything at its start, so that no upgrade affects it.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os
@@ -13,7 +11,7 @@ import resource
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import NoReturn, TypeVar
+from typing import NoReturn
 
 from appswitch.features.apps.browse import socks, tasks, upstream
 from appswitch.features.apps.browse.socks import SocksTarget
@@ -33,8 +31,6 @@ _SILENCE = 5.0
 #: A request with a longer head gets a tunnel through a company's proxy.
 _MAX_HEAD_SIZE = 1 << 18
 _STDIN, _STDOUT = 0, 1
-
-_T = TypeVar("_T")
 
 
 def main() -> NoReturn:
@@ -88,7 +84,7 @@ class _Handshake:
             splices.join(self._client, server, is_client_prepared=True)
             self._undo.pop_all()
 
-    async def _parse(self, parser: Callable[[bytes], tuple[_T, bytes] | None]) -> _T:
+    async def _parse[T](self, parser: Callable[[bytes], tuple[T, bytes] | None]) -> T:
         """Read until the parser has a whole message, and return that."""
         try:
             while (parsed := parser(self._data)) is None:

@@ -1,7 +1,5 @@
 """Finds an administrator's policy that sets a browser's proxy, and so would override the copy's."""
 
-from __future__ import annotations
-
 import glob
 import os
 import re

@@ -4,8 +4,6 @@ They are in the user's state home, or for a snap or a Flatpak in that package's 
 (`features/sandbox/launch/own_files.py`).
 """
 
-from __future__ import annotations
-
 import fcntl
 import glob
 import hashlib
@@ -145,7 +143,7 @@ def _read_record(path: Path) -> BrowserRecord | None:
     try:
         document = json.loads((path / _RECORD).read_bytes())
         record = BrowserRecord(*(document[field] for field in BrowserRecord._fields))
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return None
     is_valid = all(isinstance(text, str) for text in record[:3]) and record.port in range(1, 1 << 16)
     return record if is_valid else None

@@ -7,8 +7,6 @@ A command first gets a message of `control.wire` with {port, any_user}. If it se
 once, and another when the next client arrives.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import random

@@ -1,7 +1,5 @@
 """Builds the options and files that send all of a browser's traffic to a copy's proxy, and that mark its windows."""
 
-from __future__ import annotations
-
 import colorsys
 import json
 import zlib

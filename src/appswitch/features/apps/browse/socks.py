@@ -1,7 +1,5 @@
 """Parses the part of SOCKS 5 (RFC 1928) that a browser needs: CONNECT, without authentication."""
 
-from __future__ import annotations
-
 import errno
 import re
 import socket

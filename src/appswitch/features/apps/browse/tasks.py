@@ -3,8 +3,6 @@
 asyncio cannot do this, because `Dial` and `Splices` need that loop.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -1,7 +1,5 @@
 """Decides whether and how the dialer continues through the proxy of `https_proxy` or `http_proxy`. It does no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """Chooses the URL that a copy's window opens. It does no I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Mapping
 from typing import Any

@@ -1,7 +1,5 @@
 """Starts a copy's browser, and waits until it is known to show the URL."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal

@@ -1,7 +1,5 @@
 """Combines `egress-allow` and `egress-audit` of a part with those of its application. This module does no I/O."""
 
-from __future__ import annotations
-
 import textwrap
 from typing import NamedTuple
 

@@ -1,7 +1,5 @@
 """Parses and validates app.toml (docs/reference/app-file.md). Every error names its line. This module does no I/O."""
 
-from __future__ import annotations
-
 import tomllib
 from collections.abc import Callable, Collection
 from typing import Any

@@ -1,7 +1,5 @@
 """The variables that tell copies of an application apart, `${APPSWITCH_APP}` and `${APPSWITCH_URL}`. No I/O."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Mapping
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """The parsed contents of one app.toml or Procfile, before includes are resolved, and checks that both parsers use."""
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Iterable, Sequence

@@ -3,8 +3,6 @@
 Messages never quote a line, because it may hold a secret.
 """
 
-from __future__ import annotations
-
 import io
 import re
 from collections import ChainMap

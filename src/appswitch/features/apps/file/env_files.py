@@ -1,7 +1,5 @@
 """Reads an application's env files, and warns if their values hide those that its programs would read themselves."""
 
-from __future__ import annotations
-
 import os
 import shlex
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence

@@ -1,7 +1,5 @@
 """Parses .foreman, the file of foreman's default options. It is YAML, of which only `key: value` lines occur."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field

@@ -3,8 +3,6 @@
 The result consists of this module's own words, so none of a project's text reaches the terminal.
 """
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -3,8 +3,6 @@
 It follows includes to a depth of `MAX_DEPTH`.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

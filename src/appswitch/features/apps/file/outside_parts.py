@@ -1,7 +1,5 @@
 """Turns a part with `outside` into an ordinary part that runs a forwarder. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping
 from dataclasses import replace
 

@@ -8,8 +8,6 @@ A name can have 128 characters. A part can have 256 host ports and 64 tags. With
 `calls` counts as a tag.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress

@@ -4,8 +4,6 @@ Databases and message brokers, which start before `release`, are recognised by t
 program, such as `db` or `redis-server`.
 """
 
-from __future__ import annotations
-
 import re
 from collections.abc import Callable, Mapping, Sequence
 

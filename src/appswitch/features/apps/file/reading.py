@@ -3,8 +3,6 @@
 The writer of a FIFO has 30 s to deliver the text.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import stat

@@ -3,8 +3,6 @@
 A path through that link identifies an application across its releases. All other links are resolved.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from pathlib import Path

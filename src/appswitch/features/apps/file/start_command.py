@@ -4,8 +4,6 @@ A copy is identified by the path of its file. That of a start command has the pa
 opened, and counts as existing for as long as the folder does.
 """
 
-from __future__ import annotations
-
 import os
 import re
 import shlex

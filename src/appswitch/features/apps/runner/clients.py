@@ -3,8 +3,6 @@
 Output is queued, so a command that does not read blocks nothing. `server.py` describes the protocol.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket
@@ -100,7 +98,7 @@ class CommandConnection:
                 self._incoming.receive(self.sock)
         except BlockingIOError:
             pass
-        except (OSError, wire.MalformedMessage):
+        except OSError, wire.MalformedMessage:
             self._close()
             return
         try:

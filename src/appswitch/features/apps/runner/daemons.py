@@ -1,7 +1,5 @@
 """Finds the processes that a part leaves behind when its command ends, as `redis-server --daemonize yes` does."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 
 from appswitch.launch import check_runner

@@ -1,7 +1,5 @@
 """Decides when a part of an application may start, given the states of the parts that it needs."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 

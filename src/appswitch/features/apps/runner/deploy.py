@@ -8,8 +8,6 @@ Without a health check, a deploy only checks that the first new instance stays u
 either, a new instance must listen on as many ports as the others, or after 15 s on at least one.
 """
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple

@@ -6,8 +6,6 @@ part follows the parts that it needs. Its instances are replaced one at a time, 
 If `instances` was lowered, the surplus instances stop last.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence, Set
 from typing import NamedTuple
 

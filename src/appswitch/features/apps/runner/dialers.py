@@ -1,7 +1,5 @@
 """Runs the *dialers* of a copy: the programs that make the connections of its browser windows (`browse/`)."""
 
-from __future__ import annotations
-
 import os
 import signal
 import sys

@@ -3,8 +3,6 @@
 Root may use it too in a container that the copy has created with that socket mounted.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Sequence

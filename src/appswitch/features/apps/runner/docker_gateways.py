@@ -1,7 +1,5 @@
 """Opens the ports of a copy's parts at the gateways of its containers' networks, which are addresses of the machine."""
 
-from __future__ import annotations
-
 import errno
 import socket
 from collections.abc import Callable, Collection, Sequence

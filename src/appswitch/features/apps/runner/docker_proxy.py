@@ -4,8 +4,6 @@ The runner holds the copy's socket, so clients wait while the proxy restarts. Th
 only when the copy does.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket

@@ -1,7 +1,5 @@
 """Decides what the exit of a part means, and when the part restarts."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Sequence
 from typing import NamedTuple

@@ -1,7 +1,5 @@
 """One instance of an application's part (an entry of app.toml) in the runner: its state, and its current process."""
 
-from __future__ import annotations
-
 import os
 import select
 import termios

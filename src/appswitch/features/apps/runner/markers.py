@@ -3,8 +3,6 @@
 A *part* is one entry of app.toml. `copy_digest` identifies the running application.
 """
 
-from __future__ import annotations
-
 import subprocess
 import time
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,5 @@
 """Receives the switch's *notices* for an application's runner: sentences about a part, such as why it was refused."""
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Callable

@@ -1,7 +1,5 @@
 """Decides how often the switch is asked about the parts, and when one that does not listen counts as ready."""
 
-from __future__ import annotations
-
 import math
 from typing import NamedTuple
 

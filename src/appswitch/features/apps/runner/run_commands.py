@@ -1,7 +1,5 @@
 """Tells a runner whether commands of `app run` are still in its copy, and so may ask it to start a part again."""
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

@@ -5,8 +5,6 @@ processes, and asks the switch to learn which parts are ready. A *marker* is an 
 other hosts that a part is ready. A *distributed* application runs only some of its parts on this host.
 """
 
-from __future__ import annotations
-
 import os
 import resource
 import subprocess

@@ -13,8 +13,6 @@ is a `restart` of the instances that are down. No other program with a sandbox o
 application. A `restart` from inside picks up changed source code, but no edit of app.toml, a Procfile or an env file.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from itertools import islice
 

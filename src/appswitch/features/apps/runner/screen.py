@@ -4,8 +4,6 @@ Programs clear the screen, and redraw lines for spinners and progress bars. A lo
 and its colours, but neither the empty lines of a cleared screen nor each frame of an animation.
 """
 
-from __future__ import annotations
-
 import codecs
 import re
 from collections import deque

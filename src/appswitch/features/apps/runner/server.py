@@ -21,8 +21,6 @@ Each command gets `lines` events, and a `status` event after every request and c
 the application's own sandbox sends to a second socket.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

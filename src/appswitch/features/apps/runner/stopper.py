@@ -3,8 +3,6 @@
 An instance is drained before it gets its signal, if others of its part remain on any host.
 """
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence

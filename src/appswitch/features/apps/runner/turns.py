@@ -1,7 +1,5 @@
 """Lets one command at a time deploy an application."""
 
-from __future__ import annotations
-
 import time
 
 from appswitch.features.apps.runner import updates

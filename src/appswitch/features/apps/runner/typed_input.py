@@ -3,8 +3,6 @@
 Each process has a pipe of its own. With a shared one, watchers such as esbuild would take a debugger's commands.
 """
 
-from __future__ import annotations
-
 import re
 from typing import NamedTuple
 

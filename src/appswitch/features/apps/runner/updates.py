@@ -7,8 +7,6 @@ After a halted deploy, `app up` replaces only the failed and the outdated instan
 then replaces the others too, because it cannot know whether a fix has changed their code.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 

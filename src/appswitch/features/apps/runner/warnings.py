@@ -1,7 +1,5 @@
 """Finds what to warn of: changed variables, doubtful readiness, shared ports and hostnames, and unusable URLs."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 

@@ -4,8 +4,6 @@ The runner does that by `appswitch app browse`, with the variables of the last c
 chooses only the URL.
 """
 
-from __future__ import annotations
-
 import os
 import shlex
 import subprocess

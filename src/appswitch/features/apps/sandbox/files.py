@@ -1,7 +1,5 @@
 """Checks the paths that an unconfined command uses for a copy in a sandbox, whose programs can create any link."""
 
-from __future__ import annotations
-
 import os
 import shlex
 import sys

@@ -1,7 +1,5 @@
 """Changes the allow lists in the plan of a copy that runs in a sandbox. This module does no I/O."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 
 from appswitch.features.apps.file import allow_lists

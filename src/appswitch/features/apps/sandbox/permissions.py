@@ -9,8 +9,6 @@ The settings `egress-audit` and `egress` can lift the whole allow list, so even 
 `--accept-changes` for them.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple
 

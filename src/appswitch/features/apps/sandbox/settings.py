@@ -1,7 +1,5 @@
 """The sandbox of an application's folder, and how `appswitch run` starts a program in it. This module does no I/O."""
 
-from __future__ import annotations
-
 import hashlib
 import json
 from collections.abc import Mapping, Sequence

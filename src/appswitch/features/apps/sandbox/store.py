@@ -5,8 +5,6 @@ under the folder's path, for a folder that is made again there, and under its id
 folder was reached through a link, it is stored under that path too, so that changing the link does not end it.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import os
@@ -101,7 +99,7 @@ class ConfinementStore:
         files = files or [self._directories[0] / _file_names(folder)[0]]
         try:
             return _decode(json.loads(files[0].read_bytes())).moved_to(folder)
-        except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        except OSError, ValueError, LookupError, TypeError, AttributeError:
             raise SwitchError(
                 f"the sandbox of {folder} cannot be read, because its settings are damaged or of a later version: "
                 f"remove {' and '.join(map(str, files))}, and run `appswitch app up --sandbox` with all its options"
@@ -144,7 +142,7 @@ class ConfinementStore:
             for directory in self._directories:
                 try:
                     ranks[directory / name] = rank, -(directory / name).lstat().st_mtime
-                except (FileNotFoundError, NotADirectoryError):
+                except FileNotFoundError, NotADirectoryError:
                     continue
                 except OSError as error:
                     if os.path.isdir(directory):  # otherwise this user cannot have stored any

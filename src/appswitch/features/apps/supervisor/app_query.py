@@ -3,8 +3,6 @@
 An application is a set of programs that one file describes. Each has the tag `app.file`, which identifies that file.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Iterable
 from contextlib import closing, suppress

@@ -1,7 +1,5 @@
 """Attaches applications, and the ports that they open for a browser, to the supervisor."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from appswitch.channel import messages

@@ -5,8 +5,6 @@ process that starts and restarts them. The state is in the service table, where 
 finds it.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -5,8 +5,6 @@ which a program holds for as long as it listens on that port and its copy forwar
 `places`, so they survive restarts and upgrades with it.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from dataclasses import dataclass

@@ -1,7 +1,5 @@
 """The `open` request: like `--open PORT`, it lets a browser on this host reach a program, but one that already runs."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace

@@ -4,8 +4,6 @@ It remembers the host of each singleton (`model/apps/singletons.py`), and the na
 hosts. `app up` needs both most when those hosts are away, and their rows have left the table.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -4,8 +4,6 @@ These are the same sockets as the forwarded ports of the focus (`focus_ports.py`
 with their programs. The service table tells the workers which program each user reaches at a port.
 """
 
-from __future__ import annotations
-
 import logging
 import select
 from collections.abc import Callable

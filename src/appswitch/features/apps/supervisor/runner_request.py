@@ -1,7 +1,5 @@
 """Connects a program in a sandbox to the runner of its own application, and to no other."""
 
-from __future__ import annotations
-
 from appswitch.channel import runner_socket
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError

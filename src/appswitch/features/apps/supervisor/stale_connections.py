@@ -5,8 +5,6 @@ delivered them (`features/apps/worker/focus_mark.py`). Others stay open, such as
 debugger.
 """
 
-from __future__ import annotations
-
 import socket
 from collections.abc import Container
 from contextlib import suppress

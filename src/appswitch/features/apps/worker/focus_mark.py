@@ -4,8 +4,6 @@ The mark is the sticky bit of the socket's inode. It has no effect on a socket, 
 does, whichever processes hold it and whatever happens to the switch.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 from contextlib import suppress

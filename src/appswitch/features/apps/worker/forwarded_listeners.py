@@ -1,7 +1,5 @@
 """Holds the listen() of a program with `--forward` until the supervisor has opened that port of the machine."""
 
-from __future__ import annotations
-
 import time
 from functools import partial
 from itertools import count

@@ -1,7 +1,5 @@
 """Tells an application's runner when one of its parts listens, so that the runner need not poll the switch."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 
 from appswitch.channel import messages, notices

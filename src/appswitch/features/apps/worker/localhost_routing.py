@@ -19,8 +19,6 @@ the focused server first gets a *stand-in* connection, which the client is splic
 The program sees a loopback client of its listener's family.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import select

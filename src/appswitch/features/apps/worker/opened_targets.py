@@ -1,7 +1,5 @@
 """Finds the programs behind an opened or forwarded port of the host, by a URL's name, by a page or by the focus."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 

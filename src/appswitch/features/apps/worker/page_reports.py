@@ -3,8 +3,6 @@
 Any worker may accept such a request, so only the supervisor can see to it that a copy gets the notice once.
 """
 
-from __future__ import annotations
-
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.model.apps.focus import RankedCopy

@@ -9,8 +9,6 @@ server first gets a *stand-in* connection, as in `localhost_routing.py`. If that
 further connects to its listener are no longer held.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 from collections.abc import Callable, Iterator

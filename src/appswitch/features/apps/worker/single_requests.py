@@ -4,8 +4,6 @@ Only the first request of a connection is routed. If that hides its page, as an 
 policy, it follows the focus. The page's later requests would reuse the connection, although they name another copy.
 """
 
-from __future__ import annotations
-
 import _socket
 from contextlib import closing, suppress
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL

@@ -6,8 +6,6 @@ Otherwise a connect to plain `localhost` must still be refused, because clients 
 then accepted only if its caller has looked up such a URL, has one in its command line, or resolves URLs by itself.
 """
 
-from __future__ import annotations
-
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.waiting_clients import MAX_LEARNED
 from appswitch.limits.bounded_dict import BoundedDict

@@ -1,7 +1,5 @@
 """Peeks at the clients that the worker holds until they name a host, and sends errors to those that it refuses."""
 
-from __future__ import annotations
-
 import _socket
 import resource
 import select

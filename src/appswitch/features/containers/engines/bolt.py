@@ -1,7 +1,5 @@
 """Reads a bbolt database, in which Docker and Podman keep their state, while its owner holds the file lock."""
 
-from __future__ import annotations
-
 import struct
 from collections.abc import Iterator
 from pathlib import Path
@@ -28,7 +26,7 @@ def read(path: Path, *buckets: str) -> dict[bytes, bytes]:
                 # A transaction's pages are only reused after the next one has changed one of the two meta pages.
                 if file.read(min(2 * page_size, len(data))) == data[: 2 * page_size]:
                     return _read_bucket(memoryview(data), page_size, buckets)
-    except (struct.error, RecursionError):
+    except struct.error, RecursionError:
         raise ValueError(f"{path} is damaged") from None
     raise ValueError(f"{path} keeps changing")
 

@@ -7,8 +7,6 @@ installation also calls its BinaryName. In containerd 1.x an imported file repla
 runtime goes into the last file that has one. A change that has no effect is undone.
 """
 
-from __future__ import annotations
-
 import glob
 import os
 import subprocess

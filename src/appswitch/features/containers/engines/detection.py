@@ -4,8 +4,6 @@ Engines pass only annotations to a runtime, so the rest is read from their files
 location of those files, never by annotations, because an image can supply annotations of its own.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from pathlib import Path
 

@@ -1,7 +1,5 @@
 """Reads what Docker knows about a container, mostly from its files. An inspect would block until it has started."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

@@ -1,7 +1,5 @@
 """Describes a container alike for every engine (Docker, Podman, containerd). `engines` fills it in for `options`."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 

@@ -4,8 +4,6 @@ Engines merge the image's values with the user's. The image's author controls ev
 parses it exactly as Go, and therefore the engine, does.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping
@@ -22,7 +20,7 @@ def labels(configs: Iterable[Path], container_values: Mapping[str, str]) -> dict
     """Return the container's labels that one of these image configurations has too, or None if they are unreadable."""
     try:
         images = [_load_json(path) for path in configs]
-    except (OSError, ValueError, RecursionError):
+    except OSError, ValueError, RecursionError:
         return None
     sections = (section for image in images for section in _field_values(image, "config"))
     label_objects = (each for section in sections for each in _field_values(section, "labels"))

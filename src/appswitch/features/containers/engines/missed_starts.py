@@ -3,8 +3,6 @@
 The runtime (native/container/runc.c) appends the ID of each container whose start has failed for that reason to a file.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import re

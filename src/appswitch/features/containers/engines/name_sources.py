@@ -12,8 +12,6 @@ A listed name is resolved by a server that the engine has given to the container
 server that itself runs in a container under AppSwitch.
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path

@@ -3,8 +3,6 @@
 An `Attachment` is one such address with the properties of its network. The network's name becomes a tag for policy.
 """
 
-from __future__ import annotations
-
 import hashlib
 import re
 import socket

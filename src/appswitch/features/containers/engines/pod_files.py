@@ -4,8 +4,6 @@ All containers of a pod mount the same two files, usually writable, and an edit 
 the bundle of the pod's pause container, which no container mounts, and which lasts as long as the pod's network.
 """
 
-from __future__ import annotations
-
 from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Reads what Podman knows about a container from its files. `podman inspect` would block until it has started."""
 
-from __future__ import annotations
-
 import base64
 import json
 from collections.abc import Iterator

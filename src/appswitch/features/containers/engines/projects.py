@@ -3,8 +3,6 @@
 Compose creates all containers before it starts the first, so a client cannot start before its server is known.
 """
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress

@@ -7,8 +7,6 @@ the container, which only root can write, which survives a reboot, and which is 
 A labelled container whose image was deleted before the container's first start must be created again.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 from collections.abc import Mapping

@@ -1,7 +1,5 @@
 """Adds our runtime to an engine's settings file, or removes it, and preserves the rest of the file."""
 
-from __future__ import annotations
-
 import json
 import re
 import tomllib

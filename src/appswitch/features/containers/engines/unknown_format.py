@@ -5,8 +5,6 @@ container's network or identity. They therefore require the fields that the engi
 about networks is also compared with the container's addresses when it starts (`networks.describe`).
 """
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 

@@ -3,8 +3,6 @@
 Firewall rules that match by owner (`-m owner`, `meta skuid`) check the credentials with which a socket was created.
 """
 
-from __future__ import annotations
-
 import time
 from contextlib import suppress
 

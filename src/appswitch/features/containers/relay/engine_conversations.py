@@ -5,8 +5,6 @@ device to device; all others cross the engine's network. An engine namespace is 
 or pod.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 

@@ -13,8 +13,6 @@ If a container asks an outside DNS server that it may not reach, the engine's se
 `appswitch.egress=gateway`, the gateways resolve the names that the engine does not know.
 """
 
-from __future__ import annotations
-
 from dataclasses import dataclass, replace
 from functools import partial
 

@@ -4,8 +4,6 @@ The program runs in a namespace of its own, so the relay binds the same ports in
 namespace), and forwards between the two. A hop is a conntrack entry for one direction, keyed by addresses and ports.
 """
 
-from __future__ import annotations
-
 import logging
 import resource
 import socket

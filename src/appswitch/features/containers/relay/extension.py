@@ -1,7 +1,5 @@
 """Attaches containers to the relay. `ContainerHooks` says when each method is called."""
 
-from __future__ import annotations
-
 from collections.abc import Collection, Sequence
 from typing import Any
 

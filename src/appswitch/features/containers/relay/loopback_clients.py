@@ -4,8 +4,6 @@ Docker's DNS server sends them, when it forwards to a server at 127.0.0.1. Each 
 own namespace, because the container's replies to loopback never leave by its device.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from collections.abc import Callable

@@ -4,8 +4,6 @@ The relay joins the container's groups in its engine namespace, where `engine_po
 receives their datagrams. What the container sends is sent again from there.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 import struct

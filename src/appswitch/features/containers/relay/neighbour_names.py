@@ -4,8 +4,6 @@ Such a neighbour needs no entry, under any of its names: a container's name or a
 engine's DNS server would pass a name that it does not know on to the outside, so the answer comes from the table.
 """
 
-from __future__ import annotations
-
 from appswitch.dns import answers
 from appswitch.dns import message as dns
 from appswitch.relay.dns.query import Action, DnsParts, ProgramQuery

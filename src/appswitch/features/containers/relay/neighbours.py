@@ -4,8 +4,6 @@ The engine is Docker or Podman. An engine namespace is the network namespace tha
 attachment is that container's address on one network.
 """
 
-from __future__ import annotations
-
 import time
 
 from appswitch.limits.log_limiter import LogLimiter

@@ -3,8 +3,6 @@
 Those releases kept what they had read only in the container's bundle, which Docker deletes when the container stops.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Sequence

@@ -1,7 +1,5 @@
 """Builds a container's /etc/hosts and /etc/resolv.conf from those that its engine (Docker, Podman) has written."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 
 from appswitch.dns import resolv_conf

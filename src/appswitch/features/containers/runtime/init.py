@@ -4,8 +4,6 @@ That helper is the container's first program. On our request it enters a network
 filter. When the switch has registered the container, it executes the real program.
 """
 
-from __future__ import annotations
-
 import errno
 import fcntl
 import functools
@@ -91,7 +89,7 @@ def confine(
         sock.sendmsg([request + bpf_filter], rights, socket.MSG_NOSIGNAL)
         poll.poll(_START_TIMEOUT_MS)
         reply, ancillary, _, _ = sock.recvmsg(256, socket.CMSG_SPACE(_CREDENTIALS.size), socket.MSG_DONTWAIT)
-    except (BlockingIOError, ConnectionError):
+    except BlockingIOError, ConnectionError:
         reply = b""
     if reply.startswith(_BAD_COMMAND):
         raise Refusal(f"{reply.decode(errors='replace')}: check the command and the image")

@@ -10,8 +10,6 @@ AppSwitch, or is refused if it has `CAP_NET_ADMIN` or `--privileged`, with which
 With flat names, only a container on the host's network runs natively.
 """
 
-from __future__ import annotations
-
 from typing import NamedTuple
 
 from appswitch.features.containers.runtime.options import ContainerOptions

@@ -5,8 +5,6 @@ container's program runs in a second one. The switch refers to the engine namesp
 opened in it.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

@@ -4,8 +4,6 @@ Each is still a program with a seccomp filter of its own. It gets copies of the 
 namespace, so that this outlives any one of them. `features/containers/runtime/sharing.py` decides who may share.
 """
 
-from __future__ import annotations
-
 import fcntl
 import os
 from collections.abc import Mapping, Sequence

@@ -10,8 +10,6 @@ container runs under runc without AppSwitch. A *plain* one has no appswitch.* la
 engine's DNS and sees the engine's address as its own.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os

@@ -3,8 +3,6 @@
 Only the user who runs the container may set them. Values that come from the image are refused.
 """
 
-from __future__ import annotations
-
 import re
 import signal
 from collections.abc import Mapping, Sequence

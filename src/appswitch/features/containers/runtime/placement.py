@@ -9,8 +9,6 @@ A Compose service on the default bridge keeps its bare name while that is free. 
 containers of other projects.
 """
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 

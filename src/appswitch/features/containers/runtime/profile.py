@@ -4,8 +4,6 @@ The container's program must not gain those calls. Its seccomp profile thus allo
 argument, which the kernel ignores. The last of the calls installs our own filter, which refuses all five with MARK.
 """
 
-from __future__ import annotations
-
 import errno
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Parses the command line with which an engine calls runc (runc(8)), and finds a container that runc has created."""
 
-from __future__ import annotations
-
 import json
 import subprocess
 from collections.abc import Sequence
@@ -81,7 +79,7 @@ def _query_runtime(runc: str, line: CommandLine) -> ContainerState:
     try:
         state = json.loads(result.stdout.decode(errors="replace"))
         return ContainerState(Path(state["bundle"]), state.get("pid", 0))
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         cause = result.stderr.decode(errors="replace").strip()[-200:] or "it printed no state"
         raise Refusal(
             f"`{runc} state` failed ({cause}): if --runc has changed since the container was created, create it again"

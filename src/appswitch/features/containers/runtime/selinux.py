@@ -1,7 +1,5 @@
 """Adds a hint about SELinux to the error message when a container that SELinux confines fails to start."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 from appswitch.features.containers.runtime.spec import Document

@@ -7,8 +7,6 @@ them has sent a datagram.
 After a debug container with CAP_NET_ADMIN has left and set no rules, a restarted container joins its siblings again.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Modifies a container's OCI configuration (config.json), so that our helper `appswitch-init` runs in it first."""
 
-from __future__ import annotations
-
 import posixpath
 from typing import Any
 

@@ -1,7 +1,5 @@
 """Serves the OCI runtime's requests, and guards the switch's sockets against containers."""
 
-from __future__ import annotations
-
 import logging
 import signal
 from functools import cache, partial
@@ -26,7 +24,7 @@ def serve_runtime(
     context: SupervisorContext, engine_namespaces: NamespaceTracker, client: ControlClient, request: ServeContainer
 ) -> None:
     """Pass the connection of `appswitch-runc`, the OCI runtime, to a new process. Raises SwitchError if refused."""
-    # Imported late, to save the memory of a switch without containers.
+    # A lazy import would load these in each forked process, and inside the container's mount namespace.
     from appswitch.features.containers.runtime import init, network_sharing, operations
 
     container_claims.check_root(client)

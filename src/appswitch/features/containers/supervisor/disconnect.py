@@ -6,8 +6,6 @@ Under plain runc these connections would stop working. Ours bypass the engine's 
 An *engine namespace* is the network namespace that the engine made for the container.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Collection
 from contextlib import closing

@@ -8,8 +8,6 @@ appswitch.* label. With `engine_first`, a container uses the engine's DNS and se
 namespace.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os
@@ -19,7 +17,6 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cached_property, partial
-from typing import TYPE_CHECKING
 
 from appswitch.features.containers.runtime import network
 from appswitch.features.containers.supervisor import disconnect
@@ -40,10 +37,8 @@ from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.extension import ProgramControl
 from appswitch.table.store import Table
-
-if TYPE_CHECKING:
-    from appswitch.features.containers.supervisor.name_watch import NameWatch
-    from appswitch.features.containers.supervisor.outside_limits import FoundLimits, OutsideLimits
+lazy from appswitch.features.containers.supervisor.name_watch import NameWatch
+lazy from appswitch.features.containers.supervisor.outside_limits import FoundLimits, OutsideLimits
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -71,15 +66,11 @@ class NamespaceTracker:
 
     @cached_property
     def _limits(self) -> OutsideLimits:
-        # Imported late, to save the memory of a switch without containers.
-        from appswitch.features.containers.supervisor.outside_limits import OutsideLimits
 
         return OutsideLimits(self._context.loop, self._context.run_dir.state, lambda id_: self._refresh([id_]))
 
     @cached_property
     def _names(self) -> NameWatch:
-        # Imported late, to save the memory of a switch without containers.
-        from appswitch.features.containers.supervisor.name_watch import NameWatch
 
         return NameWatch(self._context.loop, lambda id_: self._refresh([id_]))
 

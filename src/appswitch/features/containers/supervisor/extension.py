@@ -1,7 +1,5 @@
 """Attaches containers to the supervisor."""
 
-from __future__ import annotations
-
 from functools import partial
 
 from appswitch.control.requests import ChangeLocalServices, ServeContainer

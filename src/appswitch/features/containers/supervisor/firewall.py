@@ -1,7 +1,5 @@
 """Finds out whether a network namespace of a container has firewall rules: of nftables, or of either iptables."""
 
-from __future__ import annotations
-
 import socket
 
 from appswitch.linux.firewall import nftables, xtables

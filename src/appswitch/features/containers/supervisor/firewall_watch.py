@@ -6,8 +6,6 @@ namespace is identified by its cookie, and reached through a socket in it.
 Rules of nftables and iptables-nft are noticed immediately, and those of iptables-legacy within half a second.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

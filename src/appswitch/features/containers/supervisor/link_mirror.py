@@ -5,8 +5,6 @@ is set up again, both sides get back the routes and addresses that the switch an
 namespace is identified by its cookie, and reached through a socket in it.
 """
 
-from __future__ import annotations
-
 import json
 import select
 from collections.abc import Callable, Iterable

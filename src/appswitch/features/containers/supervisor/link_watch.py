@@ -4,8 +4,6 @@ An engine namespace is the one that an engine made for a container or pod. Its d
 whose other end is a port of a bridge in the host's namespace, which is the switch's.
 """
 
-from __future__ import annotations
-
 import select
 from collections.abc import Callable
 from typing import NamedTuple

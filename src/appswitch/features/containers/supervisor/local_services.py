@@ -3,8 +3,6 @@
 The runtime reports a project's services whenever one of its containers starts, and `container forget` removes one.
 """
 
-from __future__ import annotations
-
 import json
 import logging
 import os
@@ -96,7 +94,7 @@ def load(path: str) -> list[str]:
         if document["version"] != formats.COMPOSE_FILE:
             raise ValueError("a newer version wrote it")
         return [check_name(name) for name in document["services"]]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return []
     except (OSError, ValueError, LookupError, TypeError, AttributeError, Refusal) as error:
         log.error("cannot read %s (%s), so Compose services that were removed may lead to other hosts", path, error)

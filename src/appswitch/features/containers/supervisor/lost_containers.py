@@ -3,8 +3,6 @@
 A container that has joined another's network (the *owner*) can only start while that one runs.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 from collections.abc import Sequence

@@ -9,8 +9,6 @@ A neighbour's allow list needs no entry for a new name. An alias of `docker netw
 entry, and so does a name that a Podman container gets while it runs.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -4,8 +4,6 @@ An engine namespace is the one that an engine made for a container or pod. Each 
 engine's network, which direct connections bypass. So it is the cause of a *detour* over that network.
 """
 
-from __future__ import annotations
-
 import ipaddress
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple

@@ -4,8 +4,6 @@ Their real sockets are Unix sockets, or belong to other network namespaces. So a
 container's namespace: a TCP socket in repair mode, which is established without a packet and carries no data.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import socket

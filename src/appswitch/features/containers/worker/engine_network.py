@@ -3,8 +3,6 @@
 No program runs in that namespace. The worker listens there, and makes the container's outside connections from there.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -5,8 +5,6 @@ records it. A `row` describes one listener of the container: `bound` is the addr
 virtual IP.
 """
 
-from __future__ import annotations
-
 import _socket
 from collections.abc import Callable
 from contextlib import suppress

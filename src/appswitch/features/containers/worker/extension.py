@@ -1,7 +1,5 @@
 """Gives each container's program the network that its engine has made for it."""
 
-from __future__ import annotations
-
 from appswitch.channel.messages import AttachProgram
 from appswitch.features.containers.worker.engine_network import EngineNetwork
 from appswitch.model.containers.container import NOBODY

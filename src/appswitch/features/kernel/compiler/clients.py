@@ -5,14 +5,11 @@ one; a changed policy or identity replaces the whole map atomically. If the rout
 A *backend* is a listener that the hooks can connect to directly, because it has a *gate*, a BPF admission filter.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
-from typing import TYPE_CHECKING
 
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.compiler import routes
@@ -36,9 +33,7 @@ from appswitch.table.instances import at as instances_at
 from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
-
-if TYPE_CHECKING:
-    from appswitch.table.fault_matching import FaultMatcher
+lazy from appswitch.table.fault_matching import FaultMatcher
 
 log = logging.getLogger("appswitch.compiler")
 
@@ -105,7 +100,6 @@ class RouteMaps:
 
     @cached_property
     def _fault_matcher(self) -> FaultMatcher:
-        from appswitch.table.fault_matching import FaultMatcher  # imported late, because most switches have no faults
 
         return FaultMatcher(self._table, self._decisions.names)
 

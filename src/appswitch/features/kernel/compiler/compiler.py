@@ -5,8 +5,6 @@ allow connections only while this process renews their lease, so that stale maps
 any program needs it, and revokes the lease when the switch goes down.
 """
 
-from __future__ import annotations
-
 import hmac
 import logging
 import select

@@ -6,8 +6,6 @@ under "". If the policy reserves names for their owners, no direct path crosses 
 identify the caller. A connection without a direct path is made by a worker process, which is called the *fallback*.
 """
 
-from __future__ import annotations
-
 import socket
 from collections import defaultdict
 from contextlib import suppress

@@ -5,8 +5,6 @@ errno. A `Flow` is the record of one such entry. The map does not say which poli
 again here: `Reach` (an instance of a service), `GoOutside`, `Deny` (by policy) or `Refuse`.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Mapping
 

@@ -4,8 +4,6 @@ Direct connections between hosts need both; the *fallback* goes through a worker
 to a port behind a *gate* (a BPF filter that checks the option), and the other host answers with its clock.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -3,8 +3,6 @@
 What the kernel cannot decide goes to a *worker* process. A `Reach` is the decision to connect to a service's instances.
 """
 
-from __future__ import annotations
-
 import errno
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import product

@@ -5,8 +5,6 @@ sockets do not know. A file of /proc/PID/net keeps its namespace when it is bind
 each file gets a mount. The program's TCP sockets are not in that namespace: the switch writes tcp and tcp6 itself.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

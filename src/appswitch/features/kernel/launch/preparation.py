@@ -5,8 +5,6 @@ because the switch opens all sockets other than TCP there. The switch listens on
 that the BPF programs cannot decide.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import socket
@@ -78,7 +76,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
         prefix = landlock_filter.build() if plan.traps_rulesets else b""
         try:
             listener = seccomp.install(prefix + build_filter(debuggers=plan.traps_debuggers, io_uring=plan.io_uring))
-        except (seccomp.AlreadyFiltered, OSError):
+        except seccomp.AlreadyFiltered, OSError:
             raise LaunchError(
                 f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR}"
             ) from None

@@ -5,8 +5,6 @@ worker listens at the same port (SO_REUSEPORT) with a *backstop*. The port's *ga
 the program while that listens. Afterwards it admits them to the backstop, if another listener can take them.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import socket

@@ -16,8 +16,6 @@ bound there too, and the kernel's answer is the program's. The options may have 
 read from the program's socket, which is found by its inode. Sockets that were bound alike need only one twin.
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import select

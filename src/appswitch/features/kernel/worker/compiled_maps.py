@@ -1,7 +1,5 @@
 """Delays the reply to listen() until clients whose connect() is routed by BPF programs can reach the new listener."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable
 from functools import partial

@@ -10,8 +10,6 @@ A client takes the fallback from the start in these cases:
 - It has bound its socket, shares it with another process, or has set a rare option such as SO_ZEROCOPY.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

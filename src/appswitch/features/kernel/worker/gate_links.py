@@ -4,8 +4,6 @@ That is stored as the target of a symbolic link below the run directory, which i
 BPF maps by their IDs, so that a client's worker keeps nothing open. native/core/transports/gate.c reads it too.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 from typing import NamedTuple

@@ -6,8 +6,6 @@ The worker takes it there, and connects to the server's TCP listener over loopba
 Most clients on this host avoid that (`direct.py`).
 """
 
-from __future__ import annotations
-
 import _socket
 import os
 import select

@@ -4,8 +4,6 @@ A server on this host gets the accepted socket itself. For any other, and for a 
 the data (`splice`). The program's connect() has already succeeded, so it sees a failure as a reset.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -5,8 +5,6 @@ the program's private namespace produces the kernel's errors, and a listener's t
 really listens at a *real port* of the host, behind a *gate*: a BPF filter that admits only known clients.
 """
 
-from __future__ import annotations
-
 import _socket
 import errno
 import os

@@ -5,8 +5,6 @@ rewritten the file. Without fanotify the files stay empty, which tools take to m
 sockets.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 from collections.abc import Iterator, Sequence

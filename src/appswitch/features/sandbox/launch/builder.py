@@ -8,8 +8,6 @@ So the layout and the mounts have only one implementation, and the interpreter s
 namespaces. The launcher sends a byte when it is in those, and gets the program's environment when the root is ready.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch.enter import Sandbox
@@ -19,6 +17,7 @@ from appswitch.linux import libc
 from appswitch.linux.process import inherited
 from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
 from appswitch.text import command_line, diagnostics
+lazy from appswitch.launch import host_files
 
 _CLONE_NEWNS = 0x00020000
 _CLONE_NEWUSER = 0x10000000
@@ -45,7 +44,7 @@ def main(arguments: list[str]) -> int:
             os.write(2, diagnostics.line(diagnostics.warning(warning)))
         with open(channel, "wb") as reply:
             reply.write(b"".join(b"%b=%b\0" % variable for variable in sandbox.environment.items()) + b"\0")
-    except (ConnectionError, ProcessLookupError):
+    except ConnectionError, ProcessLookupError:
         return EXIT_FAILURE  # the launcher has exited, and has said why
     except (SandboxError, command_line.UsageError, OSError) as error:
         return _fail(str(error))
@@ -53,7 +52,6 @@ def main(arguments: list[str]) -> int:
 
 
 def _add_accounts(private_dir: str, lines: dict[str, bytes]) -> None:
-    from appswitch.launch import host_files  # imported late, because most users are in /etc/passwd
 
     host_files.add_accounts(private_dir, lines)
 

@@ -1,7 +1,5 @@
 """Keeps from a sandbox the browser profiles of `app browse`, and the copies' sockets of `app up --docker`."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths

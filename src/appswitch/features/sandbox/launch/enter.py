@@ -1,7 +1,5 @@
 """Moves this process into its sandbox: its own files, IPC objects and environment, and no signals to the outside."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths
@@ -19,6 +17,7 @@ from appswitch.model.sandbox import layout as layouts
 from appswitch.model.sandbox.home import LOGIN_SCRIPT, XDG_FOLDERS, login_script, with_own_commands
 from appswitch.model.sandbox.layout import READ, WRITE
 from appswitch.model.sandbox.request import STOP, SandboxError, SandboxRequest
+lazy from appswitch.linux.isolation import namespace_calls
 
 _MFD_CLOEXEC = 1
 _CLONE_NEWIPC = 0x08000000
@@ -204,7 +203,6 @@ def _resolve_run_dir(run_dir: str) -> tuple[str, dict[str, str]]:
 
 
 def _cannot_build(error: OSError) -> SandboxError:
-    from appswitch.linux.isolation import namespace_calls  # imported late, so that a successful start does not wait
 
     advice = namespace_calls.advice_for(error) or (
         "it needs to mount file systems in a user namespace, so allow that in the container or security profile "

@@ -1,7 +1,5 @@
 """Finds the git hooks that would behave differently in a sandbox, where git itself would exit with 0."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths

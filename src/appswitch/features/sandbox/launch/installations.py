@@ -12,8 +12,6 @@ These are left out wherever they lie:
 - the build caches in another project's `node_modules`.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths

@@ -10,8 +10,6 @@ A missing home is created with mode 0700. No link is made where the home has a f
 have under 80 bytes, because programs such as gpg-agent put sockets there, whose paths are limited to 107.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths

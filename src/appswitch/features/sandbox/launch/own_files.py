@@ -3,8 +3,6 @@
 `run` refuses a sandbox that could write its own profile, as in a repository of dotfiles to which the profile is linked.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import copy_folders, paths

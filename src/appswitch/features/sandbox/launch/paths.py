@@ -7,8 +7,6 @@ For example, `run` refuses `--write cache` where `cache` points to `~/.ssh`. A u
 name the target itself.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import stat

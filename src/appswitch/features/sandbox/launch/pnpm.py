@@ -4,8 +4,6 @@ Up to pnpm 10, the commands are in pnpm's home, and their packages in `global`. 
 and `global` has links to store/VERSION/links/SCOPE/NAME/VERSION/HASH/node_modules/NAME.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths

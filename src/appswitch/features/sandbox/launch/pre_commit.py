@@ -4,8 +4,6 @@ The user's cache also has the unstaged changes of every project, as `patch*` fil
 whose URLs may contain tokens. Its database says which folder belongs to which URL.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths
@@ -61,7 +59,7 @@ def _select(cache: str, configurations: str) -> tuple[list[str], bytes]:
                 copy.execute("INSERT INTO repos VALUES (?, ?, ?)", (key, revision, folder))
                 folders.append(folder)
         return folders, copy.serialize()
-    except (_sqlite3.Error, TypeError, ValueError):  # the database is damaged
+    except _sqlite3.Error, TypeError, ValueError:  # the database is damaged
         return [], b""
     finally:
         original.close()

@@ -4,8 +4,6 @@ See gitrepository-layout(5). A program may have written the `.git` of a writable
 added only if that repository itself names the folder as its worktree.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths, pre_commit

@@ -4,8 +4,6 @@ The mounts belong to the program's user namespace, in which it has no capability
 namespace the kernel locks them, so the program can neither unmount one nor make it writable.
 """
 
-from __future__ import annotations
-
 import os
 import stat
 

@@ -1,7 +1,5 @@
 """Deals with the folders around a project. In a sandbox they only hold mounts, so what is written there is lost."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.model.sandbox.layout import HIDDEN, PRIVATE, SandboxLayout, contains

@@ -1,7 +1,5 @@
 """Looks at the host's files, as the program's user, and returns the layout of its sandbox."""
 
-from __future__ import annotations
-
 import os
 import pwd
 import sys

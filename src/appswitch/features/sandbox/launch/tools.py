@@ -6,8 +6,6 @@ folder of programs.
 docs/reference/sandbox-tools.md lists what a sandbox gets of each tool.
 """
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.launch import paths, pnpm

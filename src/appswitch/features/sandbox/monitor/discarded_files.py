@@ -1,7 +1,5 @@
 """Lists the files that a sandbox has written to its private folders, and that the user may miss."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.linux import libc

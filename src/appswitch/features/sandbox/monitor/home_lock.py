@@ -3,8 +3,6 @@
 Otherwise an agent that starts twice in a row would find the pid file of a daemon that is about to exit.
 """
 
-from __future__ import annotations
-
 import os
 import time
 

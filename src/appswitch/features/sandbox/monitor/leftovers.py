@@ -4,20 +4,15 @@ A process gets SIGTERM, and SIGKILL after one second, or after 0.2 seconds while
 programs of the same name are not touched.
 """
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import os
 import time
+lazy from collections.abc import Callable
 
 from appswitch.features.sandbox.monitor.processes import LiveProcess, SandboxProcesses
 from appswitch.features.sandbox.monitor.terminal import Terminal
 from appswitch.model.sandbox.reports import name_some
 from appswitch.text import diagnostics
-
-TYPE_CHECKING = False  # `typing` and `collections` are slow to import
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 #: Seconds from SIGTERM to SIGKILL. The shorter time applies while a process could read what the user types.
 _GRACE_PERIOD = 1.0
@@ -113,5 +108,5 @@ def _kill_whole_scope() -> None:
     """Kill every process that this one may signal. Unlike a search of /proc, this is atomic: no fork escapes it."""
     try:
         os.kill(_ALL_PROCESSES, _signal.SIGKILL)
-    except (ProcessLookupError, PermissionError):
+    except ProcessLookupError, PermissionError:
         pass  # none is left

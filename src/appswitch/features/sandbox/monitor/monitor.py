@@ -4,8 +4,6 @@ It is forked before the sandbox's namespaces are entered, so that the program ca
 the sandbox is built, the monitor gets descriptors of its user namespace and of its private folders.
 """
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import _socket  # the part of `socket` that needs no other import
 import errno

@@ -1,7 +1,5 @@
 """Finds and signals the processes of one sandbox: those in its user namespace, or in one below that."""
 
-from __future__ import annotations
-
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import os
 

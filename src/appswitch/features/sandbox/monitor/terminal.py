@@ -1,7 +1,5 @@
 """Tells which descriptors of a process lead to the user's terminal."""
 
-from __future__ import annotations
-
 import os
 
 from appswitch.features.sandbox.monitor.processes import LiveProcess

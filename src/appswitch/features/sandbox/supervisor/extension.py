@@ -4,12 +4,10 @@ The socket identifies the program, because only its network namespace has it. A 
 with `on` or `query`, and its handler must confine it to that program.
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 from appswitch.control import requests, sandbox_socket, validation, wire
 from appswitch.control.errors import SwitchError
@@ -30,8 +28,6 @@ from appswitch.table.store import Table
 from appswitch.trap.extension import ProgramFeature
 from appswitch.trap.program import namespace_of
 
-R = TypeVar("R", bound=ControlRequest)
-
 _BACKLOG = 16
 
 
@@ -51,11 +47,11 @@ class Sandboxes(SupervisorExtension):
         self.query(requests.ListDenials, _own_denials)
         self.query(requests.GetAllowLists, _own_list)
 
-    def on(self, kind: type[R], handler: Callable[[ControlClient, ProgramEntry, R], None]) -> None:
+    def on[R: ControlRequest](self, kind: type[R], handler: Callable[[ControlClient, ProgramEntry, R], None]) -> None:
         """Let sandboxes send a request. `handler` is as in `Dispatcher.on`, and also gets the program that asks."""
         self._handlers[kind] = handler
 
-    def query(self, kind: type[R], answer: Callable[[View, Table, ProgramEntry, R], object]) -> None:
+    def query[R: ControlRequest](self, kind: type[R], answer: Callable[[View, Table, ProgramEntry, R], object]) -> None:
         """Let sandboxes send a query. `answer` is as in `Dispatcher.query`, and also gets the program that asks."""
 
         def handle(client: ControlClient, entry: ProgramEntry, request: R) -> None:

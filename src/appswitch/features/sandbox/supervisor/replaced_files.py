@@ -4,8 +4,6 @@ Editors and `git config` save a file by renaming a new one over it, which remove
 sandbox's inotify instance reports that, and a forked process then restores the mount.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select
@@ -85,7 +83,7 @@ def _inotify_of(entry: ProgramEntry) -> int:
 
 
 def _restore_in_child(entry: ProgramEntry, covers: dict[str, str], private_dir: str) -> None:
-    from appswitch.features.sandbox.launch.root import cover_again  # imported late, because few switches need it
+    from appswitch.features.sandbox.launch.root import cover_again  # a lazy one would load in the sandbox
 
     real_private_dir = os.path.realpath(private_dir)
 

@@ -4,8 +4,6 @@ Each host records what was done there and what it has learned, as lines of JSON 
 replaces the previous one. Refused joins have their own pair of files, so that strangers cannot displace other entries.
 """
 
-from __future__ import annotations
-
 import datetime
 import fcntl
 import json
@@ -87,7 +85,7 @@ def _parse(line: bytes) -> dict[str, str] | None:
         document = json.loads(line)
         datetime.datetime.fromisoformat(document["time"])
         return {key: str(document[key]) for key in ("time", *AuditEntry._fields)}
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         return None
 
 

@@ -5,8 +5,6 @@ a second trust file. The join is committed when the membership file names the ne
 replaces the first. After a failed join it stays, so that a retry needs no second use of the token.
 """
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Loads and saves reservations.json, in which a secure host's reservations survive a restart."""
 
-from __future__ import annotations
-
 import json
 import os
 from typing import NamedTuple
@@ -47,11 +45,11 @@ def load(path: str, label: str) -> SavedReservations | None:
         left_out = frozenset(map(str, document["left_out"]))
         keys = frozenset((str(name), bytes.fromhex(key)) for name, key in document.get("keys", ()))
         return SavedReservations(reserved, released, bytes.fromhex(document["pin"]), left_out, keys)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise SwitchError(f"{subject} cannot be read ({error.strerror}): {remedy}") from None
-    except (ValueError, LookupError, TypeError, OverflowError, RecursionError):
+    except ValueError, LookupError, TypeError, OverflowError, RecursionError:
         raise SwitchError(f"{subject} is damaged: {remedy}") from None
 
 

@@ -4,8 +4,6 @@ Format 1 is that of version 0.3.0. Format 2 has the same keys, and is written on
 0.3.0 would misread. Until then, a supervisor of 0.3.0 can share the file with a newer router.
 """
 
-from __future__ import annotations
-
 import hashlib
 import json
 import logging
@@ -20,6 +18,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
 from appswitch.model.secure import tunnel
 from appswitch.router.membership import sibling_path
+lazy from appswitch.linux.network import wireguard
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -99,11 +98,11 @@ def load(membership_path: str) -> TrustState | None:
             is_left_out=bool(document.get("is_left_out")),
             rotating_admin=str(document.get("rotating_admin", "")),
         )
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise SwitchError(f"cannot read {path}, which has this host's keys ({error.strerror}): {remedy}") from None
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         raise SwitchError(f"{path}, which has this host's keys, is damaged: {remedy}") from None
 
 
@@ -131,8 +130,6 @@ def check_removable(membership_path: str) -> None:
 
 def remove_tunnel(membership_path: str) -> None:
     if os.geteuid() == 0 and os.path.lexists(path_beside(membership_path)):
-        from appswitch.linux.network import wireguard  # imported late, because most switches never need it
-
         label = ""
         with suppress(SwitchError):
             label = state.label if (state := load(membership_path)) else ""

@@ -1,7 +1,5 @@
 """Serves the request of a host that wants to join a secure cluster, and records the result in the audit log."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Awaitable, Callable, Container
 from contextlib import suppress

@@ -1,7 +1,5 @@
 """Describes users, hosts and the changes of the ledger of members for the audit log."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator
 
 from appswitch.features.secure.files import audit_log

@@ -5,8 +5,6 @@ this host connects there by TLS. Only a clone can answer with this host's own ce
 and one that is only just starting refuses to start, so that the other is not disturbed.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

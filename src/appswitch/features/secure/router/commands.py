@@ -9,8 +9,6 @@ ENFORCED gossip does too. `trust enforce` sends the actions "check", "advance" (
 `trust rotate` sends "rotate", "announce" and "finish" (see rotation.py).
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

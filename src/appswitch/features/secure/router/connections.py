@@ -4,8 +4,6 @@ Connections made before the cluster became secure bypass the WireGuard tunnel, a
 block.
 """
 
-from __future__ import annotations
-
 import glob
 import json
 from collections.abc import Collection, Container

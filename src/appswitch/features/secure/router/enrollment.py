@@ -4,8 +4,6 @@ The host authenticates with a join token or, while an existing cluster is conver
 shared key. `enroll` is the client side, and `admit` the admin's side.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hmac
 import os

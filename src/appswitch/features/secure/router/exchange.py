@@ -13,8 +13,6 @@ The first message also names the client's authority. If the server's differs, th
 gets the *successions* that lead to the new authority, with its ledger. The client then starts again.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence

@@ -5,8 +5,6 @@ programs' traffic moves into the tunnel, and then gossip does too, after which t
 checks are those of a cluster with a shared key.
 """
 
-from __future__ import annotations
-
 import json
 import os
 from base64 import b64decode, b64encode

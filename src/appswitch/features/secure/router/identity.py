@@ -4,8 +4,6 @@ They are its private keys and its copy of the *ledger*, the signed statements ab
 also has the certificate authority's key and the join tokens that it has issued.
 """
 
-from __future__ import annotations
-
 import os
 from copy import copy
 
@@ -41,7 +39,7 @@ class HostCredentials:
                 raise ValueError
             if not all(token.is_well_formed for token in self.tokens):
                 raise ValueError
-        except (ValueError, TypeError):
+        except ValueError, TypeError:
             raise SwitchError(
                 f"{trust_file.path_beside(membership_path)}, which has this host's keys, is damaged: restore it from "
                 "a backup, or run `appswitch leave --force` and join again with a new token"

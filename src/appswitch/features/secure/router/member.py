@@ -5,8 +5,6 @@ outside the tunnel). Each change of it is saved, written to the service table, a
 with removed hosts are reset. Trust is *enforced* once the conversion to a secure cluster is complete.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

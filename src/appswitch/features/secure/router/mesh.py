@@ -9,8 +9,6 @@ the tables of VPNs. The device's MTU is 80 bytes less than the interface's. A ki
 The routes and firewall rules are checked every second, and repaired.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import time

@@ -8,8 +8,6 @@ has changed. Otherwise it measures one tunnel every 20 s, so a path that silentl
 noticed later.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

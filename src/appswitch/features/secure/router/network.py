@@ -1,7 +1,5 @@
 """Tells the router which addresses to use as a cluster's traffic, and then its gossip, move into the tunnel."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any

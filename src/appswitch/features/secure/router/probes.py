@@ -9,8 +9,6 @@ A request of length 0 that is followed by padding is a *keepalive*. It is answer
 takes four packets. Versions 0.4.0 and 0.5.0 repeat the length first.
 """
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import random
@@ -97,7 +95,7 @@ class ProbeServer:
                     if size := int.from_bytes(length):
                         writer.write(length + await reader.readexactly(size))
                         await reader.read(1)  # the client closes first
-        except (OSError, EOFError, asyncio.CancelledError):  # Python 3.11 logs a cancelled handler as an error
+        except OSError, EOFError, asyncio.CancelledError:  # Python 3.11 logs a cancelled handler as an error
             pass
         finally:
             self._clients -= 1

@@ -3,8 +3,6 @@
 It uses the last token that its switch was given. A host that an admin has removed never tries.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable

@@ -4,8 +4,6 @@ The mirror reports each name and address of another host before it writes the ro
 reservations that are *held*, because their host no longer has them, and their releases, as signed *notices*.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -9,8 +9,6 @@ A few hosts that are down are removed. Without `--force`, the rotation refuses t
 network problem: more than half of the hosts are unreachable, or a host is alive but does not answer at its TLS port.
 """
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 

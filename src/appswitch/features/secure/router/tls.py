@@ -8,8 +8,6 @@ A certificate here only proves which key the peer has: the ledger says whether t
 talk while one of them has a certificate of the previous authority, or of the next.
 """
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 import logging

@@ -6,8 +6,6 @@ authority in a replicated record. Each member that sees such an offer enrolls, a
 An *admin* host has the authority's key. The *ledger* is the set of signed statements about who is a member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import os

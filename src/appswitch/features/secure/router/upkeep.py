@@ -3,8 +3,6 @@
 features/secure/trust/absence.py and features/secure/trust/compaction.py make the decisions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import logging
 import time

@@ -1,7 +1,5 @@
 """Attaches secure clusters to the supervisor. Importing this loads neither cryptography nor asyncio."""
 
-from __future__ import annotations
-
 from appswitch.features.secure.files import audit_log, identity_files, trust_file
 from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.model.policy.versions import Version
@@ -9,11 +7,11 @@ from appswitch.router.extension import ClusterSecurity
 from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.table.store import Table
+lazy from appswitch.features.secure.router.extension import CertificateSecurity
 
 
 def load_cluster_security() -> type[ClusterSecurity]:
     """Import the router's part of the feature. This runs in the router, which alone needs it."""
-    from appswitch.features.secure.router.extension import CertificateSecurity
 
     return CertificateSecurity
 

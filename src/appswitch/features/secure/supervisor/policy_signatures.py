@@ -4,12 +4,11 @@ A proof is the version's SHA-256 digest, followed by the cluster authority's sig
 id. Only admin hosts have the authority's secret key.
 """
 
-from __future__ import annotations
-
 import hashlib
 from functools import lru_cache
 
 from appswitch.features.secure.files import trust_file
+lazy from appswitch.features.secure.trust import signing
 
 _DIGEST_SIZE = 32
 
@@ -27,7 +26,6 @@ def rotating_admin(membership_path: str) -> str:
 
 
 def prove(secret: bytes, id_: str, packed: bytes) -> bytes:
-    from appswitch.features.secure.trust import signing  # imported lazily, because few clusters need it
 
     digest = hashlib.sha256(packed).digest()
     return digest + signing.Signer(secret).sign(signing.POLICY, digest + id_.encode())
@@ -36,7 +34,6 @@ def prove(secret: bytes, id_: str, packed: bytes) -> bytes:
 @lru_cache(maxsize=256)
 def is_valid(authority: bytes, id_: str, proof: bytes) -> bool:
     """Return whether `proof` was signed for this version id by the authority with this public key."""
-    from appswitch.features.secure.trust import signing
 
     return signing.is_signed(authority, signing.POLICY, proof[:_DIGEST_SIZE] + id_.encode(), proof[_DIGEST_SIZE:])
 

@@ -1,11 +1,10 @@
 """Attaches the queries about a secure cluster to the supervisor."""
 
-from __future__ import annotations
-
 from appswitch.control import requests
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.dispatch import Dispatcher
 from appswitch.switch.supervisor.extension import SupervisorExtension
+lazy from appswitch.features.secure.supervisor import trust_query
 
 
 class TrustQueries(SupervisorExtension):
@@ -17,6 +16,5 @@ class TrustQueries(SupervisorExtension):
 
 
 def _trust_status(view: View, membership_path: str) -> object:
-    from appswitch.features.secure.supervisor import trust_query  # imported in the query's process: it loads X.509
 
     return trust_query.status(view.run_dir, membership_path, view.cluster, view.health)

@@ -1,7 +1,5 @@
 """Builds the answer to `appswitch trust`, without secrets: how secure the cluster is, and each host's certificate."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from typing import Any
 

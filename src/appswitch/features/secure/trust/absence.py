@@ -9,8 +9,6 @@ An admin that reaches some members, but too few to be in contact, removes a host
 that is not in contact and reaches no other member removes nobody.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Collection
 

@@ -5,8 +5,6 @@ with its tunnel key in hex, and `token:` with the id of the token that admitted 
 follow: `issuer:` identifies the admin host that issued it, and `absence:` has an ephemeral host's limit in seconds.
 """
 
-from __future__ import annotations
-
 import datetime
 import hashlib
 from collections.abc import Iterator

@@ -8,8 +8,6 @@ with all other admins.
 About 64 former hosts are kept for each admin. Compaction starts when no member runs 0.3.0, which then cannot join.
 """
 
-from __future__ import annotations
-
 from collections.abc import Container
 
 from appswitch.features.secure.trust import statements

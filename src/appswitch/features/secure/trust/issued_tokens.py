@@ -1,7 +1,5 @@
 """The join tokens that one admin host of a secure cluster has issued. Only the hashes of their secrets are stored."""
 
-from __future__ import annotations
-
 import hashlib
 import hmac
 from collections import Counter

@@ -4,8 +4,6 @@ statements.py has their format. Of a host's endpoints, of the stages and of the 
 checkpoint deletes the certificates that it covers, with all statements about their hosts, and keeps them out for good.
 """
 
-from __future__ import annotations
-
 import hashlib
 import ipaddress
 from collections.abc import Iterable

@@ -5,8 +5,6 @@ record: [MessagePack of [author, reserved rows, released rows], the authority's 
 count, because they could block any outside name with it, or release a name into the clear.
 """
 
-from __future__ import annotations
-
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -47,7 +45,7 @@ def decode(authority_key: bytes, author: str, value: object) -> ReservationNotic
                 signed_author, reserved_rows, released_rows, *_ = msgpack.unpackb(payload)
                 reserved = {Reservation.of(row): int(epoch) for *row, epoch in reserved_rows}
                 notice = ReservationNotice(reserved, list(map(Reservation.of, released_rows)))
-            except (ValueError, TypeError, OverflowError):
+            except ValueError, TypeError, OverflowError:
                 return None
             return notice if signed_author == author else None
     return None

@@ -3,8 +3,6 @@
 A host signs all of its rows at each version, so one signature lets others relay both a change and the resulting state.
 """
 
-from __future__ import annotations
-
 import hashlib
 import struct
 from collections.abc import Callable, Mapping

@@ -1,7 +1,5 @@
 """Ed25519 signatures. Signed data starts with its purpose, so none can be reused for another, or for X.509 or TLS."""
 
-from __future__ import annotations
-
 import hashlib
 import os
 
@@ -39,7 +37,7 @@ class Signer:
 def is_signed(public: bytes, purpose: bytes, data: bytes, signature: bytes) -> bool:
     try:
         Ed25519PublicKey.from_public_bytes(public).verify(signature, purpose + data)
-    except (InvalidSignature, ValueError):
+    except InvalidSignature, ValueError:
         return False
     return True
 

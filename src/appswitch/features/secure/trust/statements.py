@@ -14,8 +14,6 @@ The lists are MessagePack, followed by a signature of all preceding bytes. A hos
 Version 0.3.0 has *level* 1: it knows only the first four kinds, and ignores the fields that were added since.
 """
 
-from __future__ import annotations
-
 import hashlib
 from typing import NamedTuple
 

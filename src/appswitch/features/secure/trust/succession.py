@@ -8,8 +8,6 @@ Once a host has followed it, nothing that the old key signs counts there.
 A host that answered when `rotate` began, but lost contact before it ended, stays a member.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 

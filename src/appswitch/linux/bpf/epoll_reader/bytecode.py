@@ -10,8 +10,6 @@ bpf_probe_read_kernel(), which fails instead of faulting. A reading counts only 
 second walk of the file's list finds the same values. Memory that belongs to something else is therefore not reported.
 """
 
-from __future__ import annotations
-
 from appswitch.linux.bpf.assembler import R0, R1, R2, R3, R6, R7, R8, R9, R10, Assembler, Register
 from appswitch.linux.bpf.epoll_reader.offsets import KernelOffsets
 from appswitch.linux.bpf.epoll_reader.reader import ENTRY, HEADER, MAX_REGISTRATIONS, UNRELIABLE

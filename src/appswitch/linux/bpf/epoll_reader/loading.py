@@ -1,12 +1,11 @@
 """Obtains the epoll reader's program from a short-lived process, so that the caller keeps no BTF and no assembler."""
 
-from __future__ import annotations
-
 import os
 from typing import NamedTuple
 
 from appswitch.linux import features
 from appswitch.linux.process import child
+lazy from appswitch.linux.bpf.epoll_reader import self_test
 
 NEEDS_ROOT = "it needs a switch that runs as root"
 
@@ -37,7 +36,6 @@ def load() -> LoadedReader:
 def _load_tested() -> child.ChildResult:
     """Return the program, or the reason why there is none."""
     os.umask(0o022)  # cached bytecode must be readable by every user
-    from appswitch.linux.bpf.epoll_reader import self_test
 
     try:
         return child.ChildResult(fds=[self_test.load_tested()])

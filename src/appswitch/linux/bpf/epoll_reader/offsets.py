@@ -4,8 +4,6 @@ Decoding all of its 100,000 or more types takes most of a second. So each struct
 that start its record, which takes a few milliseconds in all. The self-test shows whether the results are right.
 """
 
-from __future__ import annotations
-
 import mmap
 import struct
 from collections.abc import Iterator
@@ -127,6 +125,6 @@ def of_this_kernel() -> KernelOffsets:
     with open(PATH, "rb", buffering=0) as file:
         try:
             data: bytes | mmap.mmap = mmap.mmap(file.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
-        except (OSError, ValueError):  # mapping it needs Linux 6.16
+        except OSError, ValueError:  # mapping it needs Linux 6.16
             data = file.readall()
     return find(Btf(data))

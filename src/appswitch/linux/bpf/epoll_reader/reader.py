@@ -1,7 +1,5 @@
 """Runs the epoll reader's program. native/core/transports/epoll_reader.c has the same layout of its context."""
 
-from __future__ import annotations
-
 import ctypes
 import struct
 from typing import NamedTuple

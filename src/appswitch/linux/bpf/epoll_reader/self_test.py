@@ -1,7 +1,5 @@
 """Loads the epoll reader's program, and compares its readings with registrations that are known."""
 
-from __future__ import annotations
-
 import os
 import select
 import socket

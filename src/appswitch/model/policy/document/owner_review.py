@@ -3,8 +3,6 @@
 It finds what they leave unprotected, likely typos, and the running programs whose claims they would deny.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 

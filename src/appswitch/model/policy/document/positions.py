@@ -1,10 +1,9 @@
 """Finds the line and column of each key and item of a TOML document, for error messages. tomllib does not keep them."""
 
-from __future__ import annotations
-
 import re
 from bisect import bisect_right
 from collections import Counter
+lazy import tomllib
 
 from appswitch.text.toml_limits import STRING
 
@@ -62,7 +61,6 @@ class Positions:
         return path
 
     def _scan_key(self, path: KeyPath) -> KeyPath:
-        import tomllib  # imported late, to save an idle switch's memory
 
         while True:
             quoted = self._token[0] in "'\""

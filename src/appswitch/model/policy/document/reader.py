@@ -1,12 +1,12 @@
 """Parses and validates the TOML text of a policy (docs/reference/policy.md) into rules, tests and owners."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from ipaddress import IPv4Network
 from itertools import islice
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
+lazy import difflib
+lazy import tomllib
 
 from appswitch.model import capabilities, domains
 from appswitch.model.apps import app_tags
@@ -38,7 +38,6 @@ _SUGGESTIONS = {"group": 'tag = "group=…"', "address": "ip", "cidr": "ip"}
 _SUGGESTIONS |= {"port": "to.port", "protocol": "to.protocol", "domain": "to.domain", "fqdn": "to.domain"}
 #: Addresses for the sides of a test that state none. They are in no network, and differ from each other.
 _NO_ADDRESS = {"from": b"", "to": b"\0"}
-T = TypeVar("T")
 TomlTable = dict[str, Any]
 
 
@@ -116,7 +115,6 @@ def read_stored(text: str) -> PolicyDocument:
 
 
 def _read(text: str, *, strict: bool, stored: bool = False) -> PolicyDocument:
-    import tomllib  # imported late, to save an idle switch's memory
 
     text = _normalize_newlines(text)
     try:
@@ -167,7 +165,6 @@ def _unknown_keys(top: TomlTable, positions: Positions) -> Iterator[Problem]:
 
 
 def _hint(key: str, known: Sequence[str]) -> str:
-    import difflib  # imported late, to save an idle switch's memory
 
     candidates = _SUGGESTIONS | {name: name for name in known}
     similar = difflib.get_close_matches(key[:80].lower(), candidates, 1)
@@ -207,7 +204,7 @@ class _Reader:
         readers = (partial(self._owner, table, ("owner", number)) for number, table in enumerate(tables))
         return [owner for reader in readers if (owner := self._tolerated(reader, "the entry is ignored"))]
 
-    def _tolerated(self, read_part: Callable[[], T | None], effect: str) -> T | None:
+    def _tolerated[T](self, read_part: Callable[[], T | None], effect: str) -> T | None:
         """Call `read_part`. In a stored policy an error is only a warning: releases stored any unknown key."""
         try:
             return read_part()
@@ -322,7 +319,7 @@ class _Reader:
         """Parse one side of a test into a party that has only the stated attributes."""
         stated = self._selector(table, path)
 
-        def single(key: str, given: Sequence[T], default: T) -> T:
+        def single[T](key: str, given: Sequence[T], default: T) -> T:
             if len(given) > 1 or any(isinstance(value, str) and is_pattern(value) for value in given):
                 raise self._invalid((*path, key), f"a side of a test has one {key}, not a list, pattern or network")
             return given[0] if given else default
@@ -368,12 +365,12 @@ class _Reader:
             self._warnings.append(Problem(*self._position((*path, key)), text))
         return bool(unknown)
 
-    def _optional_value(self, table: TomlTable, path: KeyPath, convert: Callable[[object], T]) -> T | None:
+    def _optional_value[T](self, table: TomlTable, path: KeyPath, convert: Callable[[object], T]) -> T | None:
         """Return the converted value of the last key in `path`, or None if it is absent."""
         value = table.get(str(path[-1]))
         return None if value is None else self._convert(value, path, convert)
 
-    def _value_list(self, table: TomlTable, path: KeyPath, convert: Callable[[object], T]) -> tuple[T, ...]:
+    def _value_list[T](self, table: TomlTable, path: KeyPath, convert: Callable[[object], T]) -> tuple[T, ...]:
         """Return the converted values of the last key in `path`, which may hold one value or a list."""
         value = table.get(str(path[-1]))
         if value == []:
@@ -381,7 +378,7 @@ class _Reader:
         items = value if isinstance(value, list) else [] if value is None else [value]
         return tuple(self._convert(item, (*path, number), convert) for number, item in enumerate(items))
 
-    def _convert(self, value: object, path: KeyPath, convert: Callable[[object], T]) -> T:
+    def _convert[T](self, value: object, path: KeyPath, convert: Callable[[object], T]) -> T:
         try:
             return convert(value)
         except ValueError as error:

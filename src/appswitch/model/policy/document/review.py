@@ -4,12 +4,10 @@
 that matches no running program.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import islice, product, takewhile
 from math import prod
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from appswitch.model import domains
 from appswitch.model.policy.document.reader import PolicyDocument, Problem
@@ -23,7 +21,6 @@ from appswitch.model.service import UDP
 
 #: Limits of the search for shadowed rules: the parts that a rule is split into, and earlier rules compared with each.
 _MAX_PARTS, _MAX_COMPARED = 32, 64
-T = TypeVar("T")
 
 
 class PolicyQuery(NamedTuple):
@@ -138,7 +135,7 @@ def _selects_all(wide: Selector, narrow: Selector) -> bool:
     )
 
 
-def _all_within(wide: Sequence[T], narrow: Sequence[T], covers: Callable[[T, T], bool]) -> bool:
+def _all_within[T](wide: Sequence[T], narrow: Sequence[T], covers: Callable[[T, T], bool]) -> bool:
     """Return whether each item of `narrow` is covered by one of `wide`. An empty sequence matches everything."""
     return not wide or (bool(narrow) and all(any(covers(outer, inner) for outer in wide) for inner in narrow))
 

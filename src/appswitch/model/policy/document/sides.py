@@ -3,8 +3,6 @@
 A flow record knows a program only by name or address. Where these do not last, as for pods, its tags are used.
 """
 
-from __future__ import annotations
-
 import re
 from collections import defaultdict
 from collections.abc import Iterable

@@ -7,8 +7,6 @@ their clients looked up, or else by address, as outside clients are. Each server
 client and another port. Flows that were denied, refused or failed are only listed in a comment.
 """
 
-from __future__ import annotations
-
 import json
 import textwrap
 from collections import defaultdict

@@ -1,7 +1,5 @@
 """Parsers for the single values in a policy. Each raises ValueError with a message that shows the correct form."""
 
-from __future__ import annotations
-
 import ipaddress
 import json
 import re

@@ -1,7 +1,5 @@
 """Owns the listeners of the HTTP API and of the metrics. The first client starts the process that serves both."""
 
-from __future__ import annotations
-
 import logging
 import os
 import select
@@ -20,6 +18,7 @@ from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.responses import Responses
 from appswitch.text import listen_address
+lazy from appswitch.switch.api import server
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -179,7 +178,6 @@ class ApiSockets:
 
     def _serve(self, channel: socket.socket) -> None:
         os.umask(0o022)  # cached bytecode must be readable by every user
-        from appswitch.switch.api import server  # imported late, because most switches never need it
 
         listeners = self._listeners()
         server.run(self._run_dir, listeners.get(_API), listeners.get(_METRICS), channel)

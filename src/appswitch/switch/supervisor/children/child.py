@@ -4,8 +4,6 @@ Each has a SOCK_SEQPACKET channel to the supervisor, and exits when that is shut
 gets a signal (PR_SET_PDEATHSIG, prctl(2)).
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os
@@ -196,7 +194,7 @@ class Child:
             _, data, fds = self._queue[0]
             try:
                 codec.send_encoded(self.channel, data, fds)
-            except (BlockingIOError, InterruptedError):
+            except BlockingIOError, InterruptedError:
                 return True
             except OSError as error:
                 # ETOOMANYREFS: too many descriptors are in flight until the child reads some.

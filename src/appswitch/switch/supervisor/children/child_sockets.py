@@ -1,7 +1,5 @@
 """Holds the sockets that the relay or the gateway process stores for its replacement."""
 
-from __future__ import annotations
-
 from appswitch.channel import messages
 from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.supervisor.children.child import Child

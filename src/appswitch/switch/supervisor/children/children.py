@@ -6,8 +6,6 @@ Workers, the children that answer programs' system calls, trust only connections
 has made. So the IDs of those processes are published in a shared file, the `PidRing`.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

@@ -4,8 +4,6 @@ A new child holds copies of all the supervisor's descriptors until it closes the
 has closed stays bound. `after_children_closed` waits for that.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

@@ -7,8 +7,6 @@ What must survive a restart is stored in the *keeper*, a process that outlives t
 upgrade, the previous supervisor's gateway keeps running as a *former* gateway until its connections have closed.
 """
 
-from __future__ import annotations
-
 import select
 import socket
 from functools import partial

@@ -1,7 +1,5 @@
 """Answers each query in a forked process, so that a slow query or a slow client cannot block the supervisor."""
 
-from __future__ import annotations
-
 import gc
 import logging
 import os

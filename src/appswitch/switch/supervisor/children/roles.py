@@ -4,8 +4,6 @@ Workers answer trapped system calls, the relay carries UDP and DNS, the router t
 forwards connections from and to the outside.
 """
 
-from __future__ import annotations
-
 import os
 import signal
 import socket
@@ -102,7 +100,7 @@ class Roles:
 
     def _run_router(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)  # cached bytecode must be readable by every user
-        from appswitch.router import router  # imported late: only it needs asyncio
+        from appswitch.router import router  # not lazy, because it must load under that umask
 
         security_class = self._load_cluster_security()
         os.umask(0o077)
@@ -112,7 +110,7 @@ class Roles:
 
     def _run_gateway(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)  # as for the router
-        from appswitch.gateway import context, gateway  # imported late, because few hosts are gateways
+        from appswitch.gateway import context, gateway
 
         os.umask(0o077)
         settings = self._settings

@@ -4,8 +4,6 @@ A tracer names the threads whose memory and descriptors a worker touches, so no 
 Tracers are not restarted, and outlive the supervisor, because the keeper process holds their sockets' other ends.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

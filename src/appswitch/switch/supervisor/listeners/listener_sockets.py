@@ -4,8 +4,6 @@ A program holds a Unix socket as its listener. With `--generator kernel` it hold
 which only that feature can find (`KernelListenerHooks`).
 """
 
-from __future__ import annotations
-
 import os
 import socket
 from collections.abc import Collection, Iterable, Iterator, Sequence

@@ -4,8 +4,6 @@ That is its last row of the service table, the descriptors that its worker had s
 BPF programs (*hooks*) that its socket is tied to. The keeper process has copies, for the next supervisor.
 """
 
-from __future__ import annotations
-
 import os
 from collections.abc import Mapping, Sequence
 

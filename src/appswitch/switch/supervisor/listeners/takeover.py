@@ -14,8 +14,6 @@ The listener can be lost if the old program exits while the switch is down. Whil
 store, new clients are refused.
 """
 
-from __future__ import annotations
-
 import itertools
 import logging
 import os

@@ -4,8 +4,6 @@ A list is one of the program's stored options, so it survives restarts. `confine
 changing any.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from contextlib import closing

@@ -1,7 +1,5 @@
 """Keeps allow lists (`--egress-allow`) effective: refuses one that cannot hold, and requests that would undo one."""
 
-from __future__ import annotations
-
 import socket
 
 from appswitch.control import requests

@@ -3,8 +3,6 @@
 Those are the program's worker (TCP) and the relay (UDP and DNS). Each message has a number, which the child confirms.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from itertools import count
 

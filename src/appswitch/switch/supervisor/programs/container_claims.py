@@ -1,7 +1,5 @@
 """Checks a client's claim to act for a container. Only root may, because that writes files and enters namespaces."""
 
-from __future__ import annotations
-
 import os
 from contextlib import suppress
 

@@ -1,7 +1,5 @@
 """Handles `appswitch debug`, which keeps a program's signal tracer away for as long as that command stays connected."""
 
-from __future__ import annotations
-
 import logging
 from contextlib import closing, suppress
 

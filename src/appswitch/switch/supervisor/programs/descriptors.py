@@ -1,7 +1,5 @@
 """Validates the descriptors that `appswitch run` sends when it attaches a program. The sender may be any user."""
 
-from __future__ import annotations
-
 import fcntl
 import os
 import socket

@@ -3,8 +3,6 @@
 The switch's other processes close their copies when the program exits, so after a short delay these are the last.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os

@@ -3,8 +3,6 @@
 The state is a *mark* on the program or the host in the service table (model.marks), so it survives a restart.
 """
 
-from __future__ import annotations
-
 import logging
 import signal
 import time

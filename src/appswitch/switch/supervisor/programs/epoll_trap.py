@@ -1,7 +1,5 @@
 """Settles `--trap-epoll` for a new program."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 from appswitch.linux import features

@@ -6,8 +6,6 @@ the next has space. So the accept queue is emptied repeatedly, until no connecti
 With `--generator kernel`, the program's listener is a TCP socket, and the worker has a Unix listener in front of it.
 """
 
-from __future__ import annotations
-
 import os
 import select
 import signal

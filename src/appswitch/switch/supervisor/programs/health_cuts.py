@@ -4,8 +4,6 @@ It finds and closes sockets as `policy apply --cut` does. Those that the program
 `health_cut_queues.py`.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable, Collection, Mapping
 from contextlib import closing

@@ -3,8 +3,6 @@
 The table makes the holds itself, whenever a claim ends.
 """
 
-from __future__ import annotations
-
 import logging
 import select
 import time

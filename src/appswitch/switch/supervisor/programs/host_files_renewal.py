@@ -4,8 +4,6 @@ The program may have changed its private directory and its mounts. This code run
 and as root where root has made the namespace. So it opens each file once, follows no link, and mounts by descriptor.
 """
 
-from __future__ import annotations
-
 import errno
 import logging
 import os

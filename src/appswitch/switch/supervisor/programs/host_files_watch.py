@@ -5,8 +5,6 @@ forked process then enters the programs' mount namespaces one by one. Each user'
 so that one user's hanging mounts delay nobody else.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

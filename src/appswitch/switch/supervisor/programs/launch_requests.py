@@ -5,8 +5,6 @@
 executes Python, which reports the error to the user.
 """
 
-from __future__ import annotations
-
 import struct
 from functools import cache
 

@@ -4,8 +4,6 @@ A program decides what each path means in a namespace of its own making, and can
 gets a child process with the rights of its creator and a timeout, which has no descriptor but a socket for its errors.
 """
 
-from __future__ import annotations
-
 import fcntl
 import logging
 import os
@@ -53,7 +51,7 @@ def run_in_each(entries: Iterable[ProgramEntry], work: Work, failure: str) -> No
         with ExitStack() as stack:
             try:
                 target = _open_target(stack, pid, entry, seen)
-            except (FileNotFoundError, ProcessLookupError, PermissionError):
+            except FileNotFoundError, ProcessLookupError, PermissionError:
                 continue  # it has exited, or belongs to another user
             if target is None:
                 continue

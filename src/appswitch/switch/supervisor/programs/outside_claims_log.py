@@ -4,8 +4,6 @@ That may begin after the program has started, with a new route, resolver or poli
 ordinary user has a program, and until a change finds none.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

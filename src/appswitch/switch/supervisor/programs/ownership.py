@@ -4,8 +4,6 @@ A withdrawn claim is not in the service table, so it gets no DNS answer and does
 `policy.verdict` denies the program's connections.
 """
 
-from __future__ import annotations
-
 import logging
 import select
 from collections.abc import Callable

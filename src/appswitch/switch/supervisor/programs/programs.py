@@ -4,8 +4,6 @@ A *worker* answers its trapped system calls, and the *relay* carries its UDP and
 of its state for the next supervisor. `entry.listener` is its seccomp listener, which hangs up when it exits.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select
@@ -309,7 +307,7 @@ class Programs:
             owners.check_program(table, entry)
             instance_addresses.assign_to_new(table, self._registry, entry)
             return warnings
-        except (Refusal, OSError):
+        except Refusal, OSError:
             self._registry.release(entry.number)
             raise
 
@@ -325,7 +323,7 @@ class Programs:
             published_ports.reserve(entry, self._registry.entries.values(), uid, without=withheld)
             # An application's runner reports them itself, even if it does not show the program's output.
             return [] if app_tags.MANAGED in dict(entry.identity.tags) else list(withheld.values())
-        except (Refusal, OSError):
+        except Refusal, OSError:
             self._registry.release(entry.number)
             raise
 

@@ -1,7 +1,5 @@
 """Applies the settings `egress-proxy` and `egress-proxy-password-file` to the programs that have an allow list."""
 
-from __future__ import annotations
-
 import logging
 from dataclasses import replace
 

@@ -1,7 +1,5 @@
 """Refuses `--io-uring` for a new program if this machine cannot give it rings, or if it has an unrestricted one."""
 
-from __future__ import annotations
-
 import errno
 import os
 

@@ -1,7 +1,5 @@
 """Finds the running programs that a command such as `appswitch tag` or `appswitch allow` refers to."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 
 from appswitch.control.errors import SwitchError

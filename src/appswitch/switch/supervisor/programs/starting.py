@@ -4,8 +4,6 @@ The relay, which carries UDP, is only awaited if other programs share the virtua
 at once. That wait has a timeout, so a stalled relay cannot block starts.
 """
 
-from __future__ import annotations
-
 import logging
 from collections.abc import Callable
 from functools import partial

@@ -4,8 +4,6 @@ The signal moves down the process tree only where no parent handles it. Signalli
 shutdown: PostgreSQL's first process waits for open sessions, but a backend that gets SIGTERM aborts its session.
 """
 
-from __future__ import annotations
-
 from collections.abc import Collection
 
 from appswitch.linux.process.program_processes import ProcessInfo

@@ -13,8 +13,6 @@ While it is TERMINATING, further processes get SIGTERM as they are due (stop_ord
 In a cluster, other hosts first get half a second to learn of the stop. Each SIGTERM is followed by SIGCONT.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from contextlib import closing, suppress

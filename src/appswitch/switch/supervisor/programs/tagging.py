@@ -4,8 +4,6 @@ The new tags are written into the service table, and then sent to the program's 
 its reply when they have confirmed that, and each extension has applied the tags too.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace

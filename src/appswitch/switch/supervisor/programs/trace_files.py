@@ -3,8 +3,6 @@
 Those releases hand the file itself to the switch. Today's `run` starts that process, and hands over a socket to it.
 """
 
-from __future__ import annotations
-
 import logging
 import socket
 from functools import partial

@@ -7,8 +7,6 @@ Workers serve their programs in turn, one call each, and the relay 64 packets ea
 Slow swap or a slow file system can get a harmless program fenced too.
 """
 
-from __future__ import annotations
-
 import logging
 import time
 from collections import Counter

@@ -5,8 +5,6 @@ userfaultfd(2) backs, and those system calls have no timeout. So each worker arm
 watches. It only expires when a turn of the worker's loop takes too long, so a healthy worker causes no wakeups.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select

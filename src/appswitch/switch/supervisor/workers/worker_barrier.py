@@ -1,7 +1,5 @@
 """Lets the supervisor wait until the workers have handled the messages that it has sent so far."""
 
-from __future__ import annotations
-
 from collections.abc import Callable
 from functools import partial
 from itertools import count

@@ -3,8 +3,6 @@
 A worker is a process that answers programs' system calls. `worker` is its index, and `number` identifies a program.
 """
 
-from __future__ import annotations
-
 from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial

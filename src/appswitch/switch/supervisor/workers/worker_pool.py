@@ -5,8 +5,6 @@ Each worker takes some memory, so a worker that was started on demand exits afte
 There is at most one worker for each usable processor, which the CPU affinity and quota of `appswitch up` decide.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import time

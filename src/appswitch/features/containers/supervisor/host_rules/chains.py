@@ -5,8 +5,6 @@ condition may or may not hold, so both ways are followed. An engine's own rules 
 their names and version. So do rules about other traffic, such as that from the outside.
 """
 
-from __future__ import annotations
-
 import enum
 import ipaddress
 import struct

@@ -1,7 +1,5 @@
 """Interprets the tables of iptables-legacy for `chains.py` (linux/netfilter_ipv4/ip_tables.h). It does no I/O."""
 
-from __future__ import annotations
-
 import socket
 import struct
 from collections.abc import Iterator

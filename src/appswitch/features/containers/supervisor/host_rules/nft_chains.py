@@ -4,8 +4,6 @@ A rule is a list of expressions. Most load a field of the packet into a register
 latest load is followed, and whatever is not understood may or may not match.
 """
 
-from __future__ import annotations
-
 import os
 import sys
 from collections.abc import Callable, Iterator, Sequence

@@ -8,8 +8,6 @@ the rules begin by accepting established connections, as those of ufw and firewa
 have stopped them anyway.
 """
 
-from __future__ import annotations
-
 import logging
 import os
 import select
