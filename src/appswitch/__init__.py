@@ -5,4 +5,4 @@ ARCHITECTURE.md gives an overview, and each package's docstring describes its co
 PYTEST_DONT_REWRITE keeps pytest from warning if this package was imported before pytest loaded its plugin.
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0.dev0"

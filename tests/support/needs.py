@@ -6,7 +6,6 @@ import re
 import shutil
 import subprocess
 import sys
-import zlib
 from pathlib import Path
 
 import pytest
@@ -114,21 +113,9 @@ _QUICK_PACKAGES = re.findall(r"(?m)^for_quick_tests=\((.*)\)", _INSTALLER.read_t
 #: Whether the running test belongs to `make test`.
 quick_only = False
 
-#: The commit of each released version. Today's code must work with all of them.
-RELEASES = {
-    "0.1.0": "32d0972",
-    "0.2.0": "e2056b1",
-    "0.3.0": "4661bc3",
-    "0.4.0": "0da0c85",
-    "0.5.0": "45865e8",
-    "0.6.0": "a050fa4",
-    "0.7.0": "22cf1e40",
-    "0.8.0": "9e5e800b",
-}
-#: These releases run on conda's or uv's Python only with the help of `_GAP_FILLER`.
-_WITH_GAPS = ("0.1.0", "0.3.0")
-_GAP_FILLER = Path(__file__).with_name("src") / "released_gaps.py"
-NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
+#: The commit of the previous release, from which today's code takes over, and with which it shares a cluster.
+RELEASED_COMMIT = "d2dfb55b"
+NO_RELEASED = f"the released version (this copy's history lacks {RELEASED_COMMIT})"
 
 
 def left_out() -> set[str]:
@@ -136,32 +123,28 @@ def left_out() -> set[str]:
     return set(os.environ.get("APPSWITCH_LEFT_OUT", "").split()) | (set() if _has_released() else {NO_RELEASED})
 
 
-def released(place: Path, version: str = "0.1.0") -> None:
-    """Put src/ of a released version there; skips the test when this copy of the repository does not have it."""
+def released(place: Path) -> None:
+    """Put src/ of the previous release there; skips the test when this copy of the repository does not have it."""
     if not _has_released():
         pytest.skip(f"there is not {NO_RELEASED}")
 
     def build(folder: Path) -> None:
-        extract(folder, version, "src")
-        if version in _WITH_GAPS:
-            with (folder / "src/appswitch/__init__.py").open("a") as package:
-                package.write(_GAP_FILLER.read_text())
+        extract(folder, "src")
         # The ordinary user cannot write what Python compiles.
         subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
 
-    key = f"{RELEASES[version]}-{sys.implementation.cache_tag}-{zlib.crc32(_GAP_FILLER.read_bytes())}"
-    shutil.copytree(builds.cached(key, build), place)
+    shutil.copytree(builds.cached(f"{RELEASED_COMMIT}-{sys.implementation.cache_tag}", build), place)
 
 
 def require_released() -> None:
-    """Exit with an error if this copy of the repository lacks the released versions."""
+    """Exit with an error if this copy of the repository lacks the previous release."""
     if not _has_released():
-        sys.exit("This clone lacks the released commits, so upgrades cannot be tested: run `git fetch --unshallow`.")
+        sys.exit("This clone lacks the released commit, so upgrades cannot be tested: run `git fetch --unshallow`.")
 
 
-def extract(place: Path, version: str, *paths: str) -> None:
-    """Put these files and folders of a released version there."""
-    archive = subprocess.run([*_GIT, "archive", RELEASES[version], *paths], stdout=subprocess.PIPE, check=True)
+def extract(place: Path, *paths: str) -> None:
+    """Put these files and folders of the previous release there."""
+    archive = subprocess.run([*_GIT, "archive", RELEASED_COMMIT, *paths], stdout=subprocess.PIPE, check=True)
     subprocess.run(["tar", "-x", "-C", place], input=archive.stdout, check=True)
 
 
@@ -171,10 +154,9 @@ _GIT = ("git", "-c", "safe.directory=*", "-C", str(Path(__file__).parents[2]))
 
 @functools.cache
 def _has_released() -> bool:
-    oldest = RELEASES["0.1.0"]
     if shutil.which("git") is None:
         return False
-    return subprocess.run([*_GIT, "cat-file", "-e", f"{oldest}^{{tree}}"], capture_output=True).returncode == 0
+    return subprocess.run([*_GIT, "cat-file", "-e", f"{RELEASED_COMMIT}^{{tree}}"], capture_output=True).returncode == 0
 
 
 def check_tier(program: str) -> None:

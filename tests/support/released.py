@@ -1,14 +1,12 @@
-"""The released version of AppSwitch beside today's: the commands of both."""
+"""The previous release of AppSwitch beside today's: the commands of both."""
 
 import json
 import shutil
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 import appswitch
 
@@ -23,22 +21,32 @@ Command = Callable[[Person], Path]
 _LAUNCHER = """#!{interpreter}
 import sys
 sys.path.insert(0, {source!r})
-from appswitch.linux import features
-if hasattr(features, "_UNTOLD"):  # before 0.4.0
-    features._UNTOLD |= {{"core", "launcher"}}  # so that it passes APPSWITCH_WITHOUT on to the version after it
 from appswitch.cli.main import main
 sys.exit(main())
 """
 
+#: What makes the previous release look like a still older one, by the file to which it is appended.
+_OLDER = {
+    "__init__.py": '__version__ = "0.8.0"',
+    "formats.py": "STATE = 11",
+    "model/capabilities.py": "CURRENT = tuple(name for name in CURRENT if name != NO_UNIX_TRANSPORT)",
+}
+
 
 class Versions:
-    """Where a person finds the command of either version; each runs by the same interpreter."""
+    """Where a person finds the command of either version; each runs by the same interpreter.
 
-    def __init__(self, today: Command, public: Path, version: str = "0.1.0") -> None:
-        self.today, self._version = today, version
-        self._place = public / f"released-{version}"
+    With `too_old`, the released one poses as its own predecessor, which today's code must refuse.
+    """
+
+    def __init__(self, today: Command, public: Path, *, too_old: bool = False) -> None:
+        self.today = today
+        self._place = public / ("too-old" if too_old else "released")
         if not (self._place / "src").exists():
-            needs.released(self._place, version)
+            needs.released(self._place)
+            for name, line in _OLDER.items() if too_old else ():
+                with (self._place / "src/appswitch" / name).open("a") as file:
+                    file.write(f"\n{line}\n")
 
     def released(self, person: Person) -> Path:
         command = self._place / str(person.uid) / "appswitch"
@@ -54,18 +62,17 @@ class Versions:
     def build_hooks(self) -> None:
         """Compile the released version's BPF programs, for its kernel generator."""
         needs.need("clang")
-        needs.extract(self._place, self._version, "native/bpf", "tools/build_bpf.py")
+        needs.extract(self._place, "native/bpf", "tools/build_bpf.py")
         subprocess.run([sys.executable, self._place / "tools/build_bpf.py"], check=True)
 
     def build_native(self) -> None:
-        """Compile the core and the launcher, if the released version has them. Call this before `released`."""
+        """Compile the released version's core and launcher. Call this before `released`."""
         needs.need("gcc")
-        for part, since, *words in (("core", "0.2.0"), ("launcher", "0.3.0", self._place / "appswitch-launcher")):
-            if self._version >= since:
-                tool = f"tools/build_{part}.py"
-                needs.extract(self._place, self._version, "native", tool)
-                environment = {"PATH": PATH, "PYTHONPATH": str(self._place / "src")}
-                subprocess.run([sys.executable, self._place / tool, *words], env=environment, check=True)
+        for part, *words in (("core",), ("launcher", self._place / "appswitch-launcher")):
+            tool = f"tools/build_{part}.py"
+            needs.extract(self._place, "native", tool)
+            environment = {"PATH": PATH, "PYTHONPATH": str(self._place / "src")}
+            subprocess.run([sys.executable, self._place / tool, *words], env=environment, check=True)
 
     def replace_files(self, version: str) -> None:
         """Install today's files over the released ones, as pip does, and call them `version`."""
@@ -89,12 +96,6 @@ class Versions:
         )
         found: dict[str, Any] = json.loads(done.stdout)
         return found
-
-
-def as_parameters(versions: Iterable[str]) -> list[object]:
-    """Return versions for `parametrize`, of which the old ones are left out in the settings that they lack."""
-    too_old = pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-    return [pytest.param(version, marks=too_old if version < "0.3.0" else ()) for version in versions]
 
 
 def use(switch: Switch, command: Command) -> None:

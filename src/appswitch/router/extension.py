@@ -69,7 +69,7 @@ class SecurityContext:
     membership_path: str
     starting: bool
     table: Table
-    mirror: Mirror
+    mirror: "Mirror"  # noqa: UP037  # unquoted, defining this class would import it
     router: RouterInterface
 
 

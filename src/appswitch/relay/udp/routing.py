@@ -66,7 +66,7 @@ class Routing:
     _outcomes: Outcomes
     _recorder: ConversationRecorder
     _random: Random
-    _faults: Callable[[], DatagramFaults]
+    _faults: Callable[[], "DatagramFaults"]  # noqa: UP037  # unquoted, `dataclass` would import it
 
     def __post_init__(self) -> None:
         self._round_robin = BoundedDict[tuple[bytes, int], int](_MAX_ROUND_ROBINS, evict_all=True)
