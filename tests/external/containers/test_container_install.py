@@ -35,7 +35,8 @@ print(sock.recv(999))
 
 def container(folder: Path, *words: str, runtime: str = "runtime") -> subprocess.CompletedProcess[str]:
     places = ["--config", folder / "daemon.json", "--dir", folder / runtime]
-    command = [Path(sys.executable).with_name("appswitch"), "container", *places, "--runc", "true", *words]
+    runc = ["--runc", "true"] if words[0] == "install" else []
+    command = [Path(sys.executable).with_name("appswitch"), "container", *places, *runc, *words]
     return subprocess.run(command, capture_output=True, text=True, env={"PATH": os.defpath})
 
 

@@ -28,9 +28,11 @@ options = {{ systemdCgroup = true, BinaryName = "/usr/bin/true" }}
 
 
 def container(folder: Path, action: str, program: object = CONTAINERD) -> subprocess.CompletedProcess[str]:
-    places = ["--config", folder / "config.toml", "--dir", folder / "runtime", "--run-dir", folder / "run"]
+    places = ["--config", folder / "config.toml", "--dir", folder / "runtime"]
+    if action == "install":
+        places += ["--run-dir", folder / "run", "--containerd", program]
     command = [Path(sys.executable).with_name("appswitch"), "container", action, "containerd", *places]
-    return subprocess.run([*command, "--containerd", program], capture_output=True, text=True)
+    return subprocess.run(command, capture_output=True, text=True)
 
 
 def runtimes(folder: Path) -> dict:

@@ -181,6 +181,7 @@ def test_the_administrators_rules_hold_between_neighbours_but_podmans_own_change
 def test_a_service_that_was_only_created_is_recorded_for_this_host(machine: Machine, run: str) -> None:
     labels = "-l io.podman.compose.config-hash=1 -l com.docker.compose.project=shop -l com.docker.compose.service"
     machine.sh(f"{run.replace(' run ', ' create ')} {labels}=db {BOX}; {run} --rm {labels}=app {BOX} true")
+    assert "applies only to install" in machine.refusal("appswitch container forget --dry-run db.shop")
     assert machine.sh("appswitch container forget db.shop").startswith("db.shop may now lead")
 
 

@@ -243,5 +243,4 @@ COMMAND = ParentCommand(
     "Add the runtime `appswitch` to the settings of docker, podman or containerd, or remove it.",
     (_INSTALL, _UNINSTALL, _FORGET),
     details="Run it as root. It shows what it changes, and keeps all other settings. It does not restart the engine.",
-    tolerated=_INSTALL.options,
 )

@@ -95,5 +95,4 @@ unless all of its keys were removed. In that case it needs `appswitch leave` and
 
 Rotation does not lock out an attacker who has the old key and has recorded the traffic. In that case, create a new
 cluster.""",
-    tolerated=(_FORCE,),
 )

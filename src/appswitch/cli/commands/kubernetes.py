@@ -153,6 +153,5 @@ COMMAND = ParentCommand(
     (_AGENT, _INSTALL, _UNINSTALL),
     (RUN_DIR,),
     "The manifests run these commands for you. See docs/guides/kubernetes.md.",
-    tolerated=(*_AGENT.options, *_NODE_OPTIONS),
     main=main,
 )

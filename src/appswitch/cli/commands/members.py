@@ -141,5 +141,4 @@ COMMAND = ParentCommand(
     (_LIST, _REMOVE),
     (RUN_DIR,),
     default="list",
-    tolerated=(OUTPUT, *_REMOVE.options),
 )

@@ -7,7 +7,7 @@ from appswitch.cli.main import print_status, warn
 from appswitch.cli.output import listing
 from appswitch.cli.output.formatting import Row, age, printable
 from appswitch.cli.output.listing import Columns
-from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, Values
+from appswitch.cli.parsing.options import RUN_DIR, Option, UsageError, Values
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AskHosts, ListReservations, ReleaseHolds, ReleaseReservations
@@ -128,6 +128,5 @@ For ten minutes after the last program of a name has ended, the name resolves, a
 of going outside. In a secure cluster, the same holds while a host is away, until it is removed. A new program can still
 take the name. A reservation also ends when the program is back, or with `release`.""",
     default="list",
-    tolerated=(listing.WIDE, OUTPUT),
     hints={"--host": "to list one host's, give --filter host=NAME"},
 )

@@ -151,6 +151,5 @@ COMMAND = ParentCommand(
 
 A token is a secret: keep files that contain it at mode 0600. Only root and the switch's user can print one.""",
     default="create",
-    tolerated=(OUTPUT,),
     main=main,
 )

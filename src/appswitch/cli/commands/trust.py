@@ -282,5 +282,4 @@ A new cluster needs only `appswitch up --secure`. To convert a running one, upgr
 fingerprints that `appswitch trust` shows on the hosts, and run enforce. Each step can be repeated if it was
 interrupted.""",
     default="status",
-    tolerated=(_FORCE, OUTPUT),
 )

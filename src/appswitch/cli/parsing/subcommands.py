@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.cli.parsing.options import Command, Option, UsageError, Values, either, suggestion
+from appswitch.cli.parsing.options import Command, Option, UsageError, Values, all_options, either, suggestion
 
 
 class Subcommand(NamedTuple):
@@ -34,9 +34,8 @@ class Subcommand(NamedTuple):
 class ParentCommand(Command):
     """A command whose first argument names a subcommand.
 
-    All subcommands take `shared_options`. They also accept the `tolerated` options, without listing them, because
-    released versions did. `default` is the subcommand that runs if none is named. `hints` maps a mistaken
-    subcommand to the right one, or a misplaced option to advice. `main` replaces the plain dispatch.
+    All subcommands take `shared_options`. `default` is the subcommand that runs if none is named. `hints` maps a
+    mistaken subcommand to the right one, or a misplaced option to advice. `main` replaces the plain dispatch.
     """
 
     def __init__(
@@ -48,14 +47,12 @@ class ParentCommand(Command):
         details: str = "",
         *,
         default: str = "",
-        tolerated: Sequence[Option] = (),
         hints: Mapping[str, str] | None = None,
         main: Callable[[Values], int] | None = None,
         program_positions: Mapping[str, int] | None = None,
     ) -> None:
         self._declared = {subcommand.name: subcommand for subcommand in subcommands}
         self._default = default
-        self._tolerated = {option.name for option in tolerated}
         self._hints = hints or {}
         super().__init__(
             name,
@@ -92,9 +89,9 @@ class ParentCommand(Command):
         return subcommand, args
 
     def _check_options(self, subcommand: Subcommand, values: Values) -> None:
-        for option in self.accepted_options:
+        for option in all_options(self.accepted_options):
             takers = [name for name, command in self.subcommands.items() if _takes(command, option.name)]
-            if values.flag(option.name) and subcommand.name not in takers and option.name not in self._tolerated:
+            if values.flag(option.name) and subcommand.name not in takers:
                 hint = None if subcommand.name in self.program_positions else self._hints.get(option.name)
                 if hint is None and "CMD" in subcommand.arguments:
                     hint = "write -- before the command"
@@ -126,7 +123,7 @@ def argument_limits(synopsis: str) -> tuple[list[str], int | None]:
 
 
 def _takes(command: Command, option_name: str) -> bool:
-    return any(option.name == option_name for option in command.options)
+    return any(option.name == option_name for option in all_options(command.options))
 
 
 def _listed(names: Sequence[str]) -> str:
