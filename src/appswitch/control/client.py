@@ -9,6 +9,7 @@ import struct
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Self
+lazy import json
 
 from appswitch.control import capabilities, paths, sandbox_socket, wire
 from appswitch.control.errors import SwitchError
@@ -16,7 +17,6 @@ from appswitch.control.paths import RunDir
 from appswitch.control.wire import ControlRequest, GetCapabilities
 lazy from appswitch.control import silence
 lazy from appswitch.control.requests import GetStatus
-lazy from appswitch.text.documents import indented
 
 #: The timeout of each reply, in seconds.
 TIMEOUT = 20.0
@@ -73,7 +73,7 @@ class ControlConnection:
 
         body = self._exchange(request.message() | {"indented": True}, ())
         text = wire.result_text(body)
-        return text if text is not None else indented(self._check_reply(self._decode(body))["result"])
+        return text if text is not None else json.dumps(self._check_reply(self._decode(body))["result"], indent=2)
 
     def _exchange(self, message: wire.Message, fds: Sequence[int]) -> bytes:
         """Send a message, and return the undecoded body of the reply."""

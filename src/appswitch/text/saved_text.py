@@ -1,15 +1,4 @@
-"""Decodes text files as editors save them: in UTF-8, UTF-16 or UTF-32, with or without a byte order mark."""
-
-import codecs
-
-#: UTF-32 first, because its mark begins like that of UTF-16.
-_BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-)
+"""Decodes the text files that users write, which must be in UTF-8, with or without a byte order mark."""
 
 
 class NotText(ValueError):
@@ -19,11 +8,11 @@ class NotText(ValueError):
 
 
 def decode(data: bytes) -> str:
-    """Detect the encoding and return the text. Raises NotText if the bytes are not valid in that encoding."""
-    encoding = next((name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)), "utf-8")
-    if encoding == "utf-8" and b"\0" in data[:2]:  # UTF-16 without a mark
-        encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
+    """Return the text. Raises NotText if it is not UTF-8, or has a zero byte, as text in UTF-16 does."""
     try:
-        return data.decode(encoding)
+        text = data.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        raise NotText(data.count(b"\n", 0, error.start) + 1) from None
+        raise NotText(error.object.count(b"\n", 0, error.start) + 1) from None
+    if "\0" in text:
+        raise NotText(text.count("\n", 0, text.index("\0")) + 1)
+    return text

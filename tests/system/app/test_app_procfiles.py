@@ -89,7 +89,7 @@ def test_a_running_copy_keeps_its_file_and_its_env_files(folder):
 def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):
     shop = folder("ascii", '[a]\nonce = "echo é$A >>seen"\ndir = "dätä/${APPSWITCH_APP}"')
     os.mkfifo(shop.path / ".env")
-    ascii_locale = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
+    ascii_locale = {"LC_ALL": "C", "PYTHONCOERCECLOCALE": "0"}
     for words in (["exec", "a"], ["up", "-d"], ["run", "--", "printenv", "A"]):
         command = shop.start(*words, env=ascii_locale)
         wait_until(lambda: ".env is a FIFO: waiting" in command.errors(), lambda: str(command))  # noqa: B023

@@ -129,9 +129,9 @@ def test_a_mode_is_octal_in_a_file(file: Path, written: str, mode: str) -> None:
             collect(file)
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_a_file_may_have_any_common_encoding_and_line_ending(file: Path, encoding: str, end: str) -> None:
+def test_a_file_may_have_a_byte_order_mark_and_any_line_ending(file: Path, encoding: str, end: str) -> None:
     file.write_bytes(end.join(["# B\u00fcro", 'log-level = "debug"', "gossip-port = 0x1_000", ""]).encode(encoding))
     found = collect(file)
     assert (found.log_level, found.cluster.gossip_port) == ("debug", 4096)

@@ -125,7 +125,7 @@ def test_a_pipe_in_place_of_a_file_does_not_hang(load, tmp_path):
         load('[a]\napp = "Procfile"')
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("newline", ["\n", "\r\n", "\r"])
 def test_files_mean_the_same_however_they_were_saved(load, encoding, newline):
     def saved(text):

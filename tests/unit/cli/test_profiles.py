@@ -69,7 +69,7 @@ def test_any_folder_gives_a_valid_name(folder):
     assert len(name) <= 63
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_a_file_is_read_as_editors_save_it(path, encoding):
     path.write_bytes("# café\r\nsandbox = true\r\n".encode(encoding))
     assert merged()[0].flag("--sandbox")

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.security
 
 def test_files_have_comments_and_errors_name_their_line(tmp_path):
     file = tmp_path / "list"
-    file.write_text("# build\r\nA.test:22 # git\r\n\r\n*.b.test c.test\r\n", encoding="utf-16")
+    file.write_text("# build\r\nA.test:22 # git\r\n\r\n*.b.test c.test\r\n", encoding="utf-8-sig")
     assert expand(["@list", "a.test:443"], str(tmp_path)) == "a.test:22,443 *.b.test c.test"
     file.write_text("# nothing\n")
     assert expand([f"@{file}"]) == "none"

@@ -95,7 +95,7 @@ def test_what_cannot_use_a_proxy_is_refused():
 
 def test_a_password_file_has_one_line(tmp_path):
     path = tmp_path / "password"
-    path.write_bytes(" secret \r\n\r\n".encode("utf-16"))
+    path.write_bytes(" secret \r\n\r\n".encode("utf-8-sig"))
     path.chmod(0o604)
     password, [warning] = password_file.read(str(path), may_wait=False)
     assert (password, "chmod 600" in warning) == (" secret ", True)

@@ -30,7 +30,7 @@ def test_the_example_of_the_docs_passes_its_tests():
     assert "expects allow, but port 5432 is denied: the default at line 1" in failed.text
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize(
     "change", [("\n", "\r\n"), ("\n", "\r"), (" = ", "\t=\t"), ('"', "'"), ("allow", " Allow"), ("web", "WEB")]
 )

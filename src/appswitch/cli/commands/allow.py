@@ -1,5 +1,6 @@
 """`appswitch allow`: shows or changes the allow list of a running program."""
 
+import json
 import os
 from collections.abc import Sequence
 
@@ -13,7 +14,6 @@ from appswitch.control.requests import ChangeAllowLists, GetAllowLists, ListProg
 from appswitch.launch import allow_list_file
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list, allow_list_changes
-from appswitch.text.documents import indented
 lazy from appswitch.cli.commands.app import list_changes
 lazy from appswitch.cli.profiles import lasting_change
 
@@ -32,7 +32,7 @@ def main(values: Values) -> int:
         if is_removal:
             raise UsageError("--remove takes a PROGRAM and the destinations to remove")
         rows = ask(values, GetAllowLists(target=target))
-        return print_result(indented(rows) if as_json else _as_file(rows))
+        return print_result(json.dumps(rows, indent=2) if as_json else _as_file(rows))
     if sandbox_socket.is_inside(os.environ):  # the switch would refuse it too
         raise SwitchError("a sandboxed program cannot change an allow list: run this command outside the sandbox")
     try:
@@ -43,7 +43,7 @@ def main(values: Values) -> int:
     rows = [row for row in ask(values, GetAllowLists()) if row["id"] in result["programs"]]
     if any(row["part"] for row in rows):
         _tell_runners(values, target, rows, entries)
-    print_status(indented(rows) if as_json else _summary(target, entries, is_removal, result["changed"]))
+    print_status(json.dumps(rows, indent=2) if as_json else _summary(target, entries, is_removal, result["changed"]))
     for path, uid in _profiles(values, result):
         _show_lasting_change(path, uid, entries, is_removal=is_removal, as_json=as_json)
     for warning in result["warnings"]:

@@ -22,6 +22,7 @@ from appswitch.features.containers import install
 from appswitch.features.containers.engines import containerd
 from appswitch.features.containers.engines.settings import ENGINES, edited, installed, runc_of
 from appswitch.model.identity import Refusal
+from appswitch.text import saved_text
 
 _DEFAULT_WAIT, _MAX_WAIT = 20, 600
 _SCOPED_NOTICE = "Names are scoped by Compose project and Kubernetes namespace, and networks keep containers apart."
@@ -67,6 +68,8 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
         else:
             after, default_runtime = {path: edited(engine, data, runtime) for path, data in before.items()}, {}
         previous = next(filter(None, (installed(engine, data) for data in before.values())), None)
+    except saved_text.NotText as error:
+        raise SwitchError(f"{file} cannot be changed ({error}): save it as UTF-8") from None
     except ValueError as error:
         raise SwitchError(f"{file} cannot be changed ({error}): fix it, then try again") from None
     changed = {path: data for path, data in after.items() if data != before[path]}

@@ -1,5 +1,6 @@
 """`appswitch fault`: injects, lists and clears network faults, for testing how programs cope with them."""
 
+import json
 from collections.abc import Sequence
 from typing import Any
 
@@ -13,7 +14,6 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, V
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.requests import AddFault, ClearFaults, ControlRequest, ListFaults
 from appswitch.model import faults
-from appswitch.text.documents import indented
 from appswitch.text.number import whole
 
 _MAX_NUMBER = 2**31 - 1
@@ -47,7 +47,7 @@ rate, hits, expires_in, state (active, spent, expired or cleared)}"""
 def _add(values: Values, _: list[str]) -> int:
     row = _change(values, _request(values))
     if values.one(OUTPUT.name) == "json":
-        print_status(indented(row))
+        print_status(json.dumps(row, indent=2))
     elif row["effect"] is None:
         print_status(f"Cut {_count(row['hits'], 'connection')} to {printable(row['to'])}.")
     else:
@@ -106,7 +106,7 @@ def _list(values: Values, _: list[str]) -> int:
 def _clear(values: Values, words: list[str]) -> int:
     ids = [_number(word, "clear takes the IDs that `appswitch fault list` shows") for word in words]
     rows = _change(values, ClearFaults(ids=ids or None))
-    return print_status(indented(rows) if values.one(OUTPUT.name) == "json" else _summary(rows))
+    return print_status(json.dumps(rows, indent=2) if values.one(OUTPUT.name) == "json" else _summary(rows))
 
 
 def _summary(rows: Sequence[Row]) -> str:

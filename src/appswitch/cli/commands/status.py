@@ -4,6 +4,7 @@ Two kinds of programs count as problems. A "fenced" one has stalled a worker (a 
 calls), and was given a worker of its own. An "unserved" one has outlived its switch, and has no network.
 """
 
+import json
 from collections.abc import Iterator, Sequence
 
 from appswitch.cli.ask import ask, check_answering
@@ -16,7 +17,6 @@ from appswitch.control.requests import GetStatus, ListServices
 from appswitch.model.apps import app_tags
 from appswitch.switch.unserved_programs import REMEDY
 from appswitch.table.telemetry import counters
-from appswitch.text.documents import indented
 from appswitch.trap import core
 
 _HEADER = ("WHAT", "VALUE")
@@ -42,7 +42,7 @@ def main(values: Values) -> int:
     check_answering(values)
     status, show_all = listings.status(ask(values, GetStatus())), values.flag("--all")
     if values.one("--output") == "json":
-        return print_result(indented(status))
+        return print_result(json.dumps(status, indent=2))
     return print_result(describe(status, ask(values, ListServices()), terminal_width(), show_all=show_all))
 
 

@@ -197,8 +197,8 @@ def _read_authority(path: str) -> str:
             text = saved_text.decode(file.read(_MAX_FILE_SIZE))
     except OSError as error:
         raise SwitchError(f"cannot read {path} ({error.strerror}): check its path and permissions") from None
-    except saved_text.NotText:
-        text = ""
+    except saved_text.NotText as error:
+        raise SwitchError(f"cannot read {path} ({error}): save it as UTF-8") from None
     if "PRIVATE KEY-----" not in text:
         raise SwitchError(f"{path} has no private key: give a file that `appswitch trust export` has written")
     return text

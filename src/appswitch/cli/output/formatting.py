@@ -1,6 +1,7 @@
 """Formats the output of commands: JSON, or plain tables that adapt to the terminal's width, and their cells."""
 
 import datetime
+import json
 import os
 from collections import deque
 from collections.abc import Mapping, Sequence
@@ -9,7 +10,6 @@ from typing import Any, NamedTuple
 from appswitch.cli.main import print_result
 from appswitch.cli.output import layout
 from appswitch.cli.parsing.options import Values
-from appswitch.text.documents import indented
 
 #: One object of a JSON listing.
 Row = dict[str, Any]
@@ -31,14 +31,14 @@ def report(
 ) -> int:
     """Print `document` as JSON if --output asks for it, or else the table. Return the exit code."""
     if values.one("--output") == "json":
-        return print_result(indented(document))
+        return print_result(json.dumps(document, indent=2))
     return print_result(table(header, rows, terminal_width(), droppable))
 
 
 def report_all(values: Values, document: Any, tables: Sequence[ReportTable]) -> int:
     """Like `report`, for several tables. Empty ones are omitted."""
     if values.one("--output") == "json":
-        return print_result(indented(document))
+        return print_result(json.dumps(document, indent=2))
     texts = [table(header, rows, terminal_width(), droppable) for header, rows, droppable in tables if rows]
     return print_result("\n\n".join(texts))
 

@@ -19,7 +19,6 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, V
 from appswitch.control.requests import HistoryQuery
 from appswitch.model.apps import app_tags
 from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
-from appswitch.text.documents import indented
 from appswitch.text.names import merge_omissions
 from appswitch.text.number import whole
 
@@ -134,7 +133,7 @@ def show(values: Values, columns: Columns, fetch: Callable[[], list[Row]], probl
 
     def render(rows: list[Row]) -> str:
         if as_json:
-            return json.dumps(rows) if watch else indented(rows)
+            return json.dumps(rows) if watch else json.dumps(rows, indent=2)
         tables = [columns.table(rows, width(values))]
         if problems and (problem_rows := [row for row in rows if problems.cell(row, "PROBLEM")]):
             tables.append(problems.table(problem_rows, width(values)))
@@ -196,7 +195,7 @@ def show_history(values: Values, columns: Columns, request: HistoryQuery, repeat
         reply["warnings"].append(f"only the last {MAX_LIMIT:,} {kind} are shown: use the options to narrow them down")
     entries = repeats.merged(reply[kind])[-limit:] if repeats else reply[kind]
     if not values.flag(FOLLOW.name):
-        code = print_result(indented(entries) if as_json else columns.table(entries, width(values)))
+        code = print_result(json.dumps(entries, indent=2) if as_json else columns.table(entries, width(values)))
         for warning in merge_omissions(reply["warnings"]):
             warn(warning)
         return code

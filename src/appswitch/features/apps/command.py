@@ -15,7 +15,6 @@ from appswitch.control.paths import RunDir
 from appswitch.installation import pinning
 from appswitch.launch import confine, execution, launcher
 from appswitch.switch.processes import close_others
-from appswitch.text.system_text import encodable
 
 #: The exit code of `appswitch run` if it fails itself.
 _EXIT_FAILURE = 125
@@ -23,7 +22,7 @@ _EXIT_FAILURE = 125
 
 def run_arguments(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:
     """Return the arguments of `appswitch` that run `command`."""
-    return ["run", f"--run-dir={run_dir}", *map(encodable, [*options, "--", *command])]
+    return ["run", f"--run-dir={run_dir}", *options, "--", *command]
 
 
 def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:

@@ -17,7 +17,6 @@ from appswitch.features.apps.sandbox.settings import SandboxSettings, prefixed
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.model.apps import app_tags
 from appswitch.model.serving import placement
-from appswitch.text import system_text
 from appswitch.text.similar import similar_names
 
 #: Parts use no Unix pairs even under `up --transport unix`, so that they behave on one host as they do across hosts.
@@ -186,8 +185,8 @@ class Plan(NamedTuple):
         if self.sandbox is None:
             env = {**shell, **variables}
             env = self.docker.environment(env) if self.docker else env
-            return Invocation(list(options), folder, system_text.environment(env))
-        env = system_text.environment({**shell, **prefixed(variables)})
+            return Invocation(list(options), folder, env)
+        env = {**shell, **prefixed(variables)}
         return Invocation([*options, "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
 
     @property

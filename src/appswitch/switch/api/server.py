@@ -25,7 +25,6 @@ from appswitch.control.requests import ControlRequest
 from appswitch.linux.process import priority
 from appswitch.switch.api import documents, metrics, openapi, routes, web
 from appswitch.switch.api.web import HttpRefusal, HttpRequest, Response
-from appswitch.text.documents import indented
 
 #: Seconds without a client until the process exits. This is longer than the usual interval between scrapes.
 _IDLE_TIMEOUT = 150.0
@@ -79,7 +78,7 @@ def _handle_api_request(run_dir: RunDir, request: HttpRequest) -> Response:
 
 
 def _json_response(document: Any) -> Response:
-    return Response(f"{indented(document)}\n".encode())
+    return Response(f"{json.dumps(document, indent=2)}\n".encode())
 
 
 def _json_lines(batches: Iterator[list[Any]]) -> Iterator[bytes]:

@@ -4,6 +4,7 @@ Without a policy the "group rule" decides, which is based on the programs' group
 option --cut also closes the open connections that a new policy denies; "unjudged" are those that it could not decide.
 """
 
+import json
 import os
 import pwd
 import time
@@ -27,7 +28,6 @@ from appswitch.model.policy.rules import DENY
 from appswitch.model.policy.verdict import Policy
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, compress, is_behind
 from appswitch.text.diagnostics import one_line
-from appswitch.text.documents import indented
 lazy from appswitch.cli.commands.policy.allow_list import suggest_list
 lazy from appswitch.cli.commands.policy.observed import observe
 
@@ -65,7 +65,7 @@ def _suggest_allow_list(values: Values, program: str | None) -> int:
 
 
 def _print_suggestion(values: Values, document: Row) -> int:
-    code = print_result(indented(document) if _is_json(values) else document["text"].removesuffix("\n"))
+    code = print_result(json.dumps(document, indent=2) if _is_json(values) else document["text"].removesuffix("\n"))
     for warning in document["warnings"]:
         warn(warning)
     return code
@@ -99,7 +99,7 @@ def _rollback(values: Values, args: list[str]) -> int:
 def _show(values: Values, args: list[str]) -> int:
     result = ask(values, ManagePolicy(action="show", version=args[0] if args else None))
     if _is_json(values):
-        return print_result(indented(result))
+        return print_result(json.dumps(result, indent=2))
     text = result["text"].removesuffix("\n") if result else f"# {_NO_POLICY}"
     escaped = (char if char.isprintable() or char in "\n\t" else f"\\U{ord(char):08X}" for char in text)
     return print_result("".join(escaped))
@@ -320,7 +320,7 @@ def _current_policy(values: Values, inventory: Inventory) -> tuple[str | None, P
 def _finish(values: Values, document: Row, exit_code: int) -> int:
     """Print `document` if the output is JSON. Return `exit_code`, or 1 if printing fails."""
     if _is_json(values):
-        return print_result(indented(document)) or exit_code
+        return print_result(json.dumps(document, indent=2)) or exit_code
     return exit_code
 
 

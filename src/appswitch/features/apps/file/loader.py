@@ -40,7 +40,6 @@ from appswitch.features.apps.plan import APP_VARIABLE, URL_VARIABLE, Plan
 from appswitch.launch import allow_list_file
 from appswitch.model.containers.engine_tags import as_label
 from appswitch.model.identity import Refusal, check_name
-from appswitch.text.system_text import encodable
 
 MAX_DEPTH = 16
 FILE_NAMES, DEVELOPMENT_FILE = ("app.toml", "Procfile"), "Procfile.dev"
@@ -141,7 +140,7 @@ def development_file(folder: Path) -> Path | None:
 def _foremans_file(folder: Path) -> Path | None:
     """Return the Procfile of this folder that its .foreman names, if that exists."""
     with suppress(SwitchError):  # reported when a Procfile is loaded
-        name = encodable(_foreman_options(folder, lambda _: None, os.open).procfile or "")
+        name = _foreman_options(folder, lambda _: None, os.open).procfile or ""
         if "/" not in name.removeprefix("./") and name and is_procfile(folder / name) and os.path.isfile(folder / name):
             return folder / name
     return None
@@ -295,7 +294,7 @@ def _read_allow_lists(document: AppFile, folder: Path, opener: Opener) -> None:
     for table in tables:
         if (values := table.options.get(allow_lists.ALLOW)) is not None:
             try:
-                entries = allow_list_file.expand(map(encodable, values), str(folder), opener)
+                entries = allow_list_file.expand(values, str(folder), opener)
                 table.options[allow_lists.ALLOW] = [entries]
             except ValueError as error:
                 reason = f"{allow_lists.ALLOW} {error}".replace(" --", " ")
@@ -394,7 +393,7 @@ class _Loader:
             self._warn(warning)
         if names is None:
             return env_files.default_files(folder)
-        paths = [folder / os.path.expanduser(encodable(name)) for name in names]
+        paths = [folder / os.path.expanduser(name) for name in names]
         for path in paths:
             if not os.path.lexists(path) and not env_files.is_optional(path):
                 reason = f"the env file {path} does not exist: create it, or choose others with --env-file"
@@ -417,7 +416,7 @@ def _included_file(document: AppFile, entry: AppEntry, chain: tuple[Path, ...]) 
     def error(text: str) -> FileError:
         return FileError(document.path, entry.line_of(INCLUDE), text)
 
-    target = chain[-1].parent / os.path.expanduser(encodable(entry.target))
+    target = chain[-1].parent / os.path.expanduser(entry.target)
     if (located := locate(target)) is None:
         problem = "has no app.toml or Procfile" if os.path.isdir(target) else "does not exist"
         raise error(f"app: {os.path.realpath(target)} {problem}; the path is relative to this file")
@@ -433,7 +432,7 @@ def _included_file(document: AppFile, entry: AppEntry, chain: tuple[Path, ...]) 
 def _working_folder(document: AppFile, entry: AppEntry, folder: Path, own: Mapping[str, str]) -> str:
     """Return the real path of a part's folder. One that is named after the copy is created when the part starts."""
     expanded = copy_variables.expand(entry.dir, own)
-    path = folder / os.path.expanduser(encodable(expanded))
+    path = folder / os.path.expanduser(expanded)
     if not os.path.isdir(path) and (expanded == entry.dir or os.path.lexists(path)):
         reason = f"dir: {format_value(expanded)} is not a folder; it is relative to {folder}"
         raise FileError(document.path, entry.line_of("dir"), reason)

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from appswitch.features.containers.engines import settings
 from appswitch.features.containers.engines.settings import ENGINES, NAME, Settings, cri_runtimes
 from appswitch.model.identity import Refusal
+from appswitch.text import saved_text
 
 #: Seconds that containerd may take to print its settings.
 _DUMP_TIMEOUT = 60
@@ -49,9 +50,11 @@ def read_files(main: Path) -> dict[Path, bytes]:
 
 def _parse(file: Path, data: bytes) -> Settings:
     try:
-        return settings.parse_toml(data.decode("utf-8-sig"))
+        return settings.parse_toml(saved_text.decode(data))
+    except saved_text.NotText as error:
+        raise Refusal(f"{file} cannot be changed ({error}): save it as UTF-8") from None
     except ValueError as error:
-        raise _unusable(file, "it is not UTF-8" if isinstance(error, UnicodeError) else error) from None
+        raise _unusable(file, error) from None
 
 
 def _unusable(file: Path, cause: object) -> Refusal:

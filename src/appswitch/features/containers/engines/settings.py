@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
+from appswitch.text import saved_text
 from appswitch.text.toml_limits import check_limits
 
 _BEGIN, _END = "# begin: appswitch container install", "# end: appswitch container install"
@@ -37,16 +38,13 @@ def edited(engine: Engine, data: bytes, runtime: str | None) -> bytes:
 
     Line endings are preserved. A byte order mark is dropped, because engines reject it.
     """
-    try:
-        text = engine.edit(data.decode("utf-8-sig").replace("\r\n", "\n"), runtime)
-    except UnicodeDecodeError:
-        raise ValueError("it is not UTF-8") from None
+    text = engine.edit(saved_text.decode(data).replace("\r\n", "\n"), runtime)
     return (text.replace("\n", "\r\n") if b"\r\n" in data else text).encode()
 
 
 def installed(engine: Engine, data: bytes) -> str | None:
     """Return the path of the runtime in these settings, if any. Raises ValueError if they are malformed."""
-    text = data.decode("utf-8-sig")
+    text = saved_text.decode(data)
     if engine.edit is _edit_docker:
         path = _table(json.loads(text if text.strip() else "{}"), "runtimes", "appswitch").get("path")
         return path if isinstance(path, str) else None

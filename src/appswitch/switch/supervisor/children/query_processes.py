@@ -1,6 +1,7 @@
 """Answers each query in a forked process, so that a slow query or a slow client cannot block the supervisor."""
 
 import gc
+import json
 import logging
 import os
 import signal
@@ -19,7 +20,6 @@ from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.children.forks import Forks
 from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlClient, ControlServer
-from appswitch.text.documents import indented
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -87,7 +87,7 @@ def _reply(view: View, request: ControlRequest, answer: Answer) -> bytes:
     try:
         result = answer(view)
         if request.indented:
-            return wire.encode_result(indented(result))
+            return wire.encode_result(json.dumps(result, indent=2))
         return wire.encode({"ok": True, "result": result}, wire.REPLY_LIMIT)
     except (SwitchError, Refusal) as error:
         return wire.encode({"ok": False, "error": str(error)})
