@@ -9,7 +9,7 @@ from appswitch.cli import which_switch
 from appswitch.cli.parsing.options import Values
 from appswitch.control import client, last_failure, paths, sandbox_socket
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import ControlRequest, GetCapabilities
+from appswitch.control.requests import ControlRequest, GetRelease
 lazy from appswitch.control import silence
 
 _MAX_ATTEMPTS = 3
@@ -50,7 +50,7 @@ def check_answering(values: Values) -> None:
         pid = silence.supervisor_pid(connection.run_dir)
         connection.set_timeout(_SILENCE_TIMEOUT)
         try:
-            connection.request(GetCapabilities())
+            connection.request(GetRelease())
         except client.TimedOut:
             is_restarting = os.access(connection.run_dir.lock, os.R_OK) and (
                 not pid or pid != silence.supervisor_pid(connection.run_dir)
@@ -65,10 +65,10 @@ def ask_own(values: Values, request: ControlRequest) -> Any:
         return connection.request(request)["result"]
 
 
-def require_capability(values: Values, option: str, capability: str) -> None:
-    """Raise SwitchError, naming `option`, if this user's own switch is too old to have the capability."""
-    with connect_switch(values, own=True) as connection:
-        client.require(connection.run_dir, {option: capability})
+def check_switch(values: Values) -> None:
+    """Raise SwitchError unless the selected switch is up, and its release works with this one."""
+    with connect_switch(values) as connection:
+        connection.check_release()
 
 
 def ask_for_json(values: Values, request: ControlRequest) -> str:

@@ -2,5 +2,5 @@
 
 `requests` declares a type for each request, and `wire` frames it as JSON. A command sends it with `client`, to the run
 directory that `paths` locates. The switch checks it with `validation`, and answers from `supervisor/handlers.py`.
-`capabilities` and `listings` bridge the differences between released versions.
+`listings` adds the fields that the command line and the HTTP API both show.
 """

@@ -11,17 +11,19 @@ from contextlib import suppress
 from typing import Self
 lazy import json
 
-from appswitch.control import capabilities, paths, sandbox_socket, wire
+from appswitch import previous_release, release
+from appswitch.control import paths, sandbox_socket, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.wire import ControlRequest, GetCapabilities
+from appswitch.control.wire import ControlRequest, GetRelease
 lazy from appswitch.control import silence
-lazy from appswitch.control.requests import GetStatus
 
 #: The timeout of each reply, in seconds.
 TIMEOUT = 20.0
 _UPGRADE_ADVICE = "run `appswitch up --upgrade` as the switch's owner (programs keep running), then try again"
 _NO_ANSWER_INSIDE = "the switch does not answer in this sandbox: run `appswitch status` outside of it"
+#: The run directories whose switches have told this process a compatible release.
+_compatible_switches: set[str] = set()
 
 
 class Disconnected(SwitchError):
@@ -37,7 +39,7 @@ class Refused(SwitchError):
 
 
 class Unsupported(Refused):
-    """The switch is too old for this request."""
+    """The switch's release does not work with this one, or does not know this request."""
 
 
 class ControlConnection:
@@ -66,14 +68,29 @@ class ControlConnection:
 
         Raises Refused for an error reply, Disconnected if the switch closes the connection, SwitchError on a timeout.
         """
+        if not request.suits_any_release:
+            self.check_release()
         return self._check_reply(self._decode(self._exchange(request.message(), fds)))
 
     def request_json(self, request: ControlRequest) -> str:
         """Like `request`, but return only the result, as JSON text with an indent of two."""
-
+        self.check_release()
         body = self._exchange(request.message() | {"indented": True}, ())
         text = wire.result_text(body)
         return text if text is not None else json.dumps(self._check_reply(self._decode(body))["result"], indent=2)
+
+    def check_release(self) -> None:
+        """Raise Unsupported if the switch is of a release that could misread this one's requests."""
+        if self.run_dir.path in _compatible_switches:
+            return
+        try:
+            told = self.request(GetRelease())["result"]
+        except Unsupported:
+            told = {}
+        number = told.get("release") or previous_release.number_of_version(told.get("version"))
+        if not release.is_compatible(number):
+            raise Unsupported(_incompatibility(self.run_dir, number, told.get("version")))
+        _compatible_switches.add(self.run_dir.path)
 
     def _exchange(self, message: wire.Message, fds: Sequence[int]) -> bytes:
         """Send a message, and return the undecoded body of the reply."""
@@ -222,31 +239,14 @@ def request(run_dir: RunDir, request: ControlRequest) -> wire.Message:
         return connection.request(request)
 
 
-def _capability_status(run_dir: RunDir) -> wire.Message:
-    """Return the part of the switch's status that `control.capabilities` reads."""
-    try:
-        reply = request(run_dir, GetCapabilities())  # cheaper than `status`, which forks
-    except Unsupported:
-        reply = request(run_dir, GetStatus())
-    status: wire.Message = reply["result"]
-    return status
-
-
-def supports(run_dir: RunDir, capability: str) -> bool:
-    return capability in capabilities.from_status(_capability_status(run_dir))
-
-
-def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
-    """Raise Unsupported if the switch lacks a capability. `needed` maps each option to the capability it needs."""
-    if not needed:
-        return
-    status = _capability_status(run_dir)
-    supported = capabilities.from_status(status)
-    if options := [option for option, capability in needed.items() if capability not in supported]:
-        raise Unsupported(
-            f"the switch in {run_dir} is version {capabilities.release(status)}, "
-            f"which does not support {', '.join(options)}: {_UPGRADE_ADVICE}"
-        )
+def _incompatibility(run_dir: RunDir, number: int, version: str | None) -> str:
+    switch = f"the switch in {run_dir}" + (f" runs version {version}, which" if version else "")
+    if number > release.NUMBER:
+        return f"{switch} is too new for this command: use the `appswitch` that has started it"
+    return (
+        f"{switch} is too old for this command: upgrade it to {release.PREVIOUS_VERSION} first, with that version's "
+        "`appswitch up --upgrade`, or stop its programs and run `appswitch down`"
+    )
 
 
 def find(option: str | None, environ: Mapping[str, str], uid: int) -> ControlConnection | None:

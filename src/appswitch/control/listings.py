@@ -26,4 +26,4 @@ def inspection(result: Row) -> Row:
 
 def status(result: Row) -> Row:
     """Join the commands of the unserved programs (those that outlived their switch) in the result of `status`."""
-    return result | {"unserved": [row | {"command": shlex.join(row["command"])} for row in result.get("unserved", [])]}
+    return result | {"unserved": [row | {"command": shlex.join(row["command"])} for row in result["unserved"]]}

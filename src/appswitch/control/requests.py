@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 
 from appswitch.control.wire import AttachDescriptors as AttachDescriptors
 from appswitch.control.wire import ControlRequest as ControlRequest
-from appswitch.control.wire import GetCapabilities as GetCapabilities
+from appswitch.control.wire import GetRelease as GetRelease
 from appswitch.control.wire import RegisterProgram as RegisterProgram
 from appswitch.model.marks import DEFAULT_GRACE
 lazy from appswitch.model.routing import cluster_ip
@@ -373,8 +373,9 @@ class ServeMetrics(ControlRequest, op="metrics"):
 
 
 class StopSwitch(ControlRequest, op="down"):
+    suits_any_release = True
     force: bool = False
-    #: Refuse if the next switch could not adopt the running programs. Releases up to 0.6.0 ignore this.
+    #: Refuse if the next switch could not adopt the running programs.
     require_standby: bool = False
 
 

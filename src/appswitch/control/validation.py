@@ -4,7 +4,7 @@ This module checks types and ranges. Handlers check only what depends on the swi
 """
 
 from functools import cache
-from typing import get_type_hints
+from typing import ClassVar, get_origin, get_type_hints
 
 from appswitch.control import requests, wire
 from appswitch.control.errors import SwitchError
@@ -38,4 +38,4 @@ def malformed(problem: str) -> SwitchError:
 @cache
 def _schemas(op: str) -> dict[str, Schema]:
     hints = get_type_hints(TYPES[op], include_extras=True)
-    return {name: schema_of(hint) for name, hint in hints.items() if name != "op"}
+    return {name: schema_of(hint) for name, hint in hints.items() if get_origin(hint) is not ClassVar}

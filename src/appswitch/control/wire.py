@@ -37,6 +37,8 @@ class ControlRequest:
     """
 
     op: ClassVar[str]
+    #: Whether the request is sent without a check of the switch's release.
+    suits_any_release: ClassVar[bool] = False
     #: The user whose rights apply. Only the switch's own user may name another.
     on_behalf_of: int | None = None
     #: Whether a query's result is formatted for printing.
@@ -57,7 +59,10 @@ class ControlRequest:
         return {"op": self.op} | {name.removesuffix("_"): value for name, value in vars(self).items()}
 
 
-class GetCapabilities(ControlRequest, op="capabilities"): ...
+class GetRelease(ControlRequest, op="capabilities"):
+    """Asks for the switch's version and release number. It is cheap, and leaves the connection open."""
+
+    suits_any_release = True
 
 
 class RegisterProgram(ControlRequest, op="register"):

@@ -3,7 +3,7 @@
 Add a name for each feature that an older switch would ignore or misread. An option of `run` brings its own.
 """
 
-from appswitch.model.options.program_spec import FIELDS
+from appswitch import previous_release
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
 OWNERS, RESERVATIONS, HOST_PORTS = "owners", "reservations", "host-ports"
@@ -42,7 +42,7 @@ _OF_FEATURES = (
     *_ADDED_IN_0_8,
     *_ADDED_IN_0_9,
 )
-CURRENT = tuple(dict.fromkeys([*_OF_FEATURES, *(name for field in FIELDS for name in field.capabilities)]))
+CURRENT = previous_release.CAPABILITIES
 
 
 def of_host(announcement: object) -> frozenset[str]:

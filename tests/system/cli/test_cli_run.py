@@ -326,7 +326,7 @@ def test_starting_a_program_imports_no_library() -> None:
     heavy = {"lmdb", "msgpack", "dnslib", "argparse", "dataclasses", "asyncio", "logging", "subprocess", "shutil"}
     assert not loaded & heavy
     assert not loaded & {"random", "appswitch.trap", "appswitch.table"}
-    light = {"options", "options.program_spec", "options.run_arguments", "options.epoll_trap", "capabilities"}
+    light = {"options", "options.program_spec", "options.run_arguments", "options.epoll_trap"}
     light |= {"options.fields", "sandbox", "sandbox.request", "sandbox.environment"}
     assert {name.split(".", 2)[2] for name in loaded if name.startswith("appswitch.model.")} == light
 

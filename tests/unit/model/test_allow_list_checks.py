@@ -4,7 +4,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.control import capabilities
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime import native, options, placement
 from appswitch.model.address import pack
@@ -34,10 +33,9 @@ def access(text=None):
     return Access(text and read(text).policy("policy 1"))
 
 
-def test_the_kernel_generator_and_an_old_switch_are_refused():
+def test_the_kernel_generator_is_refused():
     for given in (LISTED, {ProgramSpec.egress_audit: True}):
         option = f"--{next(iter(given)).option}"
-        assert option in capabilities.needed_to_run(ProgramSpec(given).request())
         with pytest.raises(Refusal, match=option):
             check_request(ProgramSpec(given | {ProgramSpec.generator: "kernel"}).request())
 

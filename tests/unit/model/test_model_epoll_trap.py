@@ -2,7 +2,6 @@
 
 import pytest
 
-from appswitch.control.capabilities import needed_to_run
 from appswitch.model.options import run_arguments
 from appswitch.model.options.epoll_trap import is_tested
 from appswitch.model.options.program_spec import ProgramSpec
@@ -19,12 +18,11 @@ def test_only_tested_commands_get_it() -> None:
 @pytest.mark.parametrize(
     ("words", "expected"), [([], "auto"), (["--trap-epoll"], "always"), (["--trap-epoll=never"], "never")]
 )
-def test_the_flag_and_what_an_older_switch_must_support(words: list[str], expected: str) -> None:
+def test_the_flag_reaches_the_options(words: list[str], expected: str) -> None:
     values = command_line.parse(run_arguments.OPTIONS, [*words, "--", "nginx"])
     assert values is not None
     request = run_arguments.spec_of(values).request()
     assert check_request(request).options.trap_epoll == expected
-    assert ("--trap-epoll" in needed_to_run(request)) is (expected == "always")
 
 
 @pytest.mark.parametrize(("given", "expected"), [("true", "always"), ("false", "never"), (None, "never")])

@@ -2,7 +2,6 @@
 
 import pytest
 
-from appswitch.control.capabilities import needed_to_run
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.options import decide
 from appswitch.model.identity import Refusal
@@ -18,11 +17,10 @@ def test_cuts_become_rarer_and_begin_again_when_an_alternative_returns():
 
 
 @pytest.mark.parametrize(("text", "seconds"), [("0", 0), ("1m30s", 90)])
-def test_the_label_is_stored_and_needs_a_switch_that_knows_it(text, seconds):
+def test_the_label_is_stored(text, seconds):
     labels = {"appswitch.health": "tcp", "appswitch.health-cut": text}
     request = decide(Facts("web", labels=labels, image_labels={})).request
     assert ProgramOptions.from_message(check_request(request).options.message()).health_cut == seconds
-    assert needed_to_run(request)["--health-cut"] == "health-cut"
 
 
 def test_it_needs_a_check():

@@ -4,7 +4,6 @@ from random import Random
 
 import pytest
 
-from appswitch.control import capabilities
 from appswitch.dns import message as m
 from appswitch.dns.answers import Forward, WithAliases, WithExpectedNames, decide
 from appswitch.model.apps import opening_http
@@ -99,14 +98,13 @@ def test_open_needs_a_name():
         check_request({"ip": "10.1.2.3", "options": {"open": ["80"]}})
 
 
-def test_both_options_are_stored_and_need_the_capability():
+def test_both_options_are_stored():
     options = {"open": ["80", "8080:81", "80"], "link": ["Pay.appswitch=pay.shop"], "wait_for": ["pay"], "at": []}
     request, network = {"name": "web", "hostname": None, "options": options}, check_range(DEFAULT_RANGE)
     checked = Registry(network).claim(check_request(request), uid=0, pid=1).options
     assert (checked.open, checked.link) == (((80, 80), (8080, 81)), {"pay": "pay.shop"})
     assert checked.wait_for[0].vip == derived_vip("pay.shop", network)
     assert ProgramOptions.from_message(checked.message()) == checked
-    assert capabilities.needed_to_run(request) == {"--open": "apps", "--link": "apps"}
 
 
 class Names:

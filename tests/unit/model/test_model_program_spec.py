@@ -6,13 +6,11 @@ import pytest
 
 from appswitch.cli.commands import run
 from appswitch.cli.parsing import options
-from appswitch.control.capabilities import needed_to_run
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.operations import _request_like
 from appswitch.features.containers.runtime.options import decide
 from appswitch.model.identity import Refusal
 from appswitch.model.options import run_arguments
-from appswitch.model.options.fields import Repeated
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.switch.program_request import check_request
@@ -30,12 +28,6 @@ NOT_INHERITED = {
     *("hostname", "sandbox", "allow-renames", "host-port", "forward"),
     # These do not come from the exec's request.
     *("ip", "generator", "egress-proxy"),
-}
-WITHOUT_CAPABILITY = {
-    # Version 0.1.0 has these.
-    *("name", "ip", "tag", "transport", "wait-for", "wait-timeout", "expose"),
-    # `run` applies this itself.
-    "allow-renames",
 }
 
 
@@ -86,16 +78,6 @@ def test_an_exec_inherits_each_option_that_is_not_exempt(field):
         assert getattr(own, field.key) != field.default, "give this option a label above, or list it in NOT_INHERITED"
         mixed = ProgramSpec(own.given | {field: inherited.given.get(field)})
         assert check_request(mixed.request()) == check_request(request)
-
-
-@pytest.mark.security
-@pytest.mark.parametrize("field", FIELDS, ids=lambda field: field.option)
-def test_an_option_that_an_old_switch_would_ignore_needs_a_capability(field):
-    requests = [
-        ProgramSpec({field: [value] if isinstance(field, Repeated) else value}).request()
-        for value in field.choices or ["1"]
-    ]
-    assert any(map(needed_to_run, requests)) != (field.option in WITHOUT_CAPABILITY)
 
 
 @pytest.mark.parametrize("text", ["30", "30.0", " 30S ", "30 sec", ".5m", "0.5 min", "29s 1000ms", "0d0h0m30s"])

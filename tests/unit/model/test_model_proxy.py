@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.control import capabilities
 from appswitch.header import http_connect
 from appswitch.launch import password_file
 from appswitch.model import stand_ins
@@ -75,8 +74,6 @@ def test_an_invalid_url_is_refused_without_being_quoted(text):
 
 def test_what_cannot_use_a_proxy_is_refused():
     given = request(egress_proxy="proxy.test:3128")
-    assert capabilities.needed_to_run(given) == {"--egress-proxy": "egress-proxy"}
-    assert capabilities.needed_to_run(request(egress_proxy="None")) == {}
     with pytest.raises(Refusal, match="kernel cannot be used with --egress-proxy"):
         check_request(request(egress_proxy="proxy.test:3128", generator="kernel"))
     with pytest.raises(Refusal, match="needs a user"):

@@ -10,7 +10,7 @@ from appswitch import __version__
 from appswitch.cli import which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
 from appswitch.cli.logout import logout_warning
-from appswitch.control import capabilities, paths
+from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.kernel import hooks
 from appswitch.launch import namespace_setup, outer_listener, privileged_programs
@@ -136,10 +136,8 @@ def switch(facts: HostFacts) -> Iterator[Finding]:
             membership.load(paths.membership_file(facts.run_dir, os.environ, facts.uid))
         except SwitchError as error:
             yield from_message(PROBLEM, error)
-    elif (lacking := set(capabilities.CURRENT) - capabilities.from_status(status)) or status["version"] != __version__:
-        text = f"{capabilities.release(status)} is up, {__version__} is installed"
-        text += f"; missing capabilities: {', '.join(sorted(lacking))}" if lacking else ""
-        yield Finding(NOTE, text, "`appswitch up --upgrade`")
+    elif status["version"] != __version__:
+        yield Finding(NOTE, f"{status['version']} is up, {__version__} is installed", "`appswitch up --upgrade`")
     else:
         yield Finding(OK, f"version {__version__} is up in {facts.run_dir}")
     if status.get("restarts"):

@@ -175,12 +175,6 @@ def _runtime_files(values: Values, folder: Path, runc: str, naming: install.Nami
     wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid=0)
     paths.check_path(run_dir)
-    try:
-        client.require(run_dir, {"containers": "containers"})
-    except client.Unsupported:
-        raise
-    except SwitchError:
-        pass  # the runtime may be installed before a switch is up
     return install.files(folder, run_dir.control, runc, wait, naming)
 
 

@@ -5,7 +5,7 @@ import shlex
 import sys
 from contextlib import suppress
 
-from appswitch.cli.ask import ask, connect_switch
+from appswitch.cli.ask import ask, check_switch
 from appswitch.cli.commands import run
 from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
@@ -18,7 +18,6 @@ from appswitch.features.forward.checks import Listings
 from appswitch.features.forward.job import ForwardError, Job, PortForward, RunOptions
 from appswitch.launch import confine, execution
 from appswitch.linux.sockets import sock_diag
-from appswitch.model.capabilities import FORWARDERS
 from appswitch.model.identity import Refusal, check_name, check_tags
 from appswitch.model.options import run_arguments
 from appswitch.text.number import whole
@@ -64,7 +63,7 @@ def _near_end(values: Values) -> int:
             job = _with_user_check(job)
         options = jobs.as_client(job, options)
     if via is None or _has_switch(values):
-        _require_support(values)
+        check_switch(values)
     if via is None:
         job, options = _check_targets(values, _listings(values), job, options)
     for fd in (job.ssh, job.netlink, *(fd for fds in job.listeners for fd in fds)):
@@ -91,7 +90,7 @@ def _far_end(values: Values) -> int:
         is_strict=request.is_strict,
         parts=request.parts,
     )
-    _require_support(values)
+    check_switch(values)
     listings = _listings(values)
     for forward in job.forwards:
         listings.check_near_end(forward, request.pid)
@@ -153,12 +152,6 @@ def _has_switch(values: Values) -> bool:
     if (connection := client.find(values.one(RUN_DIR.name), os.environ, os.geteuid())) is not None:
         connection.close()
     return connection is not None
-
-
-def _require_support(values: Values) -> None:
-    """Raise SwitchError unless the switch is up, and keeps other programs away from a forwarder."""
-    with connect_switch(values) as connection:
-        client.require(connection.run_dir, {"`appswitch forward`": FORWARDERS})
 
 
 def _listings(values: Values) -> Listings:

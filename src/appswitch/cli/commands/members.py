@@ -1,6 +1,6 @@
 """`appswitch members`: lists the hosts of the cluster, or removes one."""
 
-from appswitch.cli.ask import ask, ask_own, require_capability
+from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.commands import trust
 from appswitch.cli.key_replacement import replace_keys
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
@@ -9,7 +9,6 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ManageTrust
-from appswitch.model import capabilities
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
 _DROPPABLE = "KIND PROGRAMS TAGS SINCE SERVICES VERSION"
@@ -17,8 +16,7 @@ _DROPPABLE = "KIND PROGRAMS TAGS SINCE SERVICES VERSION"
 
 def _remove(values: Values, args: list[str]) -> int:
     """Remove each named host, even if another one fails. The cluster's key is replaced once, at the end."""
-    if keep_token := values.flag("--keep-token"):
-        require_capability(values, "--keep-token", capabilities.FLEETS)
+    keep_token = values.flag("--keep-token")
     expelled: list[str] = []
     unconfirmed: dict[str, str] = {}
     errors: list[SwitchError] = []

@@ -15,14 +15,13 @@ lazy import subprocess
 
 from appswitch.cli.main import disable_features, print_stderr, warn
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.control import capabilities, client, sandbox_socket, wire
+from appswitch.control import client, sandbox_socket, wire
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine, execution, peer_names, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.linux.isolation import apparmor_label
-from appswitch.model.capabilities import EGRESS_REPORT, HOSTS_CACHE, NO_UNIX_TRANSPORT
 from appswitch.model.options import program_spec, run_arguments
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
@@ -52,8 +51,6 @@ _MANAGED_TAG = "app.managed=true"
 _PROFILE = Option("--profile", "PROFILE", "add the options that this profile has saved: see `appswitch profile`")
 _REPORT = Option("--egress-report", "", "print each denied destination once on standard error, and how to allow it")
 _HOSTS_CACHE = Option("--hosts-cache", "", "keep the names that it looks up often in its /etc/hosts, which is faster")
-#: The capabilities for those options that are not in the request.
-_CAPABILITIES = {_REPORT.name: EGRESS_REPORT, _HOSTS_CACHE.name: HOSTS_CACHE}
 
 
 def main(values: Values) -> int:
@@ -93,8 +90,7 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
             request.profile = profile.path
         _check_combinations(values)
         runner = _health_runner(spec)
-        needed = {option: capability for option, capability in _CAPABILITIES.items() if values.flag(option)}
-        switch, registration = _register(values.one("--run-dir"), request, user, needed)
+        switch, registration = _register(values.one("--run-dir"), request, user)
         for warning in registration.get("warnings", ()):
             warn(warning)
         with switch, ExitStack() as stack:
@@ -223,29 +219,18 @@ def _health_runner(spec: ProgramSpec) -> CheckRunner | ReportSocket | None:
 
 
 def _register(
-    run_dir: str | None, request: RegisterProgram, user: UserAccount | None, needed: Mapping[str, str]
+    run_dir: str | None, request: RegisterProgram, user: UserAccount | None
 ) -> tuple[ControlConnection, wire.Message]:
-    """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies.
-
-    `needed` has the capabilities for options that are not in the request.
-    """
+    """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies."""
     for _ in range(_MAX_ATTEMPTS):
         switch = find_or_start_switch(run_dir, request)
         try:
             _check_switch_owner(switch, user)
-            client.require(switch.run_dir, {**capabilities.needed_to_run(request.message()), **needed})
-            return switch, switch.request(_with_known_transport(switch, request))
+            return switch, switch.request(request)
         except client.Disconnected as error:
             switch.close()
             last_error = error
     raise last_error
-
-
-def _with_known_transport(switch: ControlConnection, request: RegisterProgram) -> RegisterProgram:
-    """Replace `--transport no-unix` for a switch up to 0.8.0. With `tcp`, the program is at worst slower."""
-    if request.options.get("transport") != "no-unix" or client.supports(switch.run_dir, NO_UNIX_TRANSPORT):
-        return request
-    return request | RegisterProgram(options=request.options | {"transport": "tcp"})
 
 
 def _check_switch_owner(switch: ControlConnection, user: UserAccount | None) -> None:

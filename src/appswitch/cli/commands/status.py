@@ -12,7 +12,7 @@ from appswitch.cli.main import print_result
 from appswitch.cli.output import fault_text, layout
 from appswitch.cli.output.formatting import Row, age, printable, table, terminal_width
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Command, Option, Values
-from appswitch.control import capabilities, listings
+from appswitch.control import listings
 from appswitch.control.requests import GetStatus, ListServices
 from appswitch.model.apps import app_tags
 from appswitch.switch.unserved_programs import REMEDY
@@ -97,7 +97,7 @@ def _overview_rows(status: Row, listeners: Sequence[Row]) -> Iterator[tuple[str,
     if gateway := status.get("gateway"):
         where = f" at {', '.join(gateway['addresses'])}; ports: {len(gateway['ports'])}" if gateway["addresses"] else ""
         yield "gateway", " and ".join(gateway["roles"]) + where
-    yield "version", capabilities.release(status)
+    yield "version", status["version"]
     yield "up for", age(status["uptime_s"])
     yield "run dir", status["run_dir"]
     log = status.get("log", f"{status['run_dir']}/switch.log")

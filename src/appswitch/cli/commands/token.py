@@ -6,14 +6,13 @@ import math
 import re
 from typing import Any
 
-from appswitch.cli.ask import ask, ask_own, require_capability
+from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.output.formatting import report
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, Values
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.cluster import token
 from appswitch.control.requests import GetToken, ManageTrust
-from appswitch.model import capabilities
 from appswitch.text import duration
 from appswitch.text.number import whole
 
@@ -37,8 +36,6 @@ def main(values: Values) -> int:
 
 def _create(values: Values, _: list[str]) -> int:
     limits = _parse_limits(values)
-    if "absence" in limits:
-        require_capability(values, "--ephemeral", capabilities.FLEETS)
     text = ask_own(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
     if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
         warn("this token admits a host under any free name, with that name's rights: limit it with --host")

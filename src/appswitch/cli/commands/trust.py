@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from appswitch.cli.ask import ask, ask_own, require_capability
+from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.key_replacement import SETTLE_TIME, replace_keys
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.output.formatting import Row, printable, report
@@ -19,7 +19,6 @@ from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, GetTrustStatus, ListMembers, ManageTrust
 from appswitch.linux.isolation import untrusted
-from appswitch.model import capabilities
 from appswitch.text import saved_text
 from appswitch.text.names import format_each, group_names
 
@@ -117,7 +116,6 @@ def _enforce(values: Values, _: list[str]) -> int:
 
 def _rotate(values: Values, _: list[str]) -> int:
     """Replace the authority and then the cluster's keys, or finish doing so."""
-    require_capability(values, "trust rotate", capabilities.FLEETS)
     before, deadline = ask(values, GetTrustStatus()), time.monotonic() + _STEP_TIMEOUT
     # A host that has just failed is an obstacle until gossip notices.
     while obstacle := ask_own(values, ManageTrust(action="rotate", force=values.flag("--force"))):

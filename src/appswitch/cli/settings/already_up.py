@@ -2,7 +2,6 @@
 
 import os
 import sys
-import time
 from collections.abc import Collection, Iterator
 from importlib import import_module
 from typing import Any, NamedTuple
@@ -16,14 +15,13 @@ from appswitch.cli.parsing.options import Values
 from appswitch.cli.settings import saved, startup
 from appswitch.cli.settings.sources import Config
 from appswitch.cli.which_switch import ALREADY_UP
-from appswitch.control import capabilities, client
+from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
 from appswitch.router.membership import SavedOption, saved_options
 from appswitch.switch import address_range
-from appswitch.switch.settings.effective import actual_socket
-from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec, SwitchSpec
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SwitchSpec
 lazy from appswitch.switch.policy import health
 
 #: The switch's main modules. They are imported before an upgrade, so that a broken installation fails early.
@@ -31,22 +29,16 @@ _MAIN_MODULES = ("assembly", "switch.daemon", "router.router", "relay.relay", "t
 
 
 class RunningSwitch(NamedTuple):
-    """The settings of a running switch: its effective `values` by key, and the `options` that it has saved.
-
-    `old_release` and `started` (Unix time) are set only for a switch up to 0.2.0, which reveals just some settings.
-    """
+    """The settings of a running switch: its effective `values` by key, and the `options` that it has saved."""
 
     run_dir: RunDir
     values: dict[str, list[str]]
     options: dict[str, SavedOption]
     cluster: dict[str, Any] | None
-    old_release: str = ""
-    started: float = 0.0
 
 
 class SettingsDiff(NamedTuple):
     different: dict[str, list[str]]  # the requested values that differ from the switch's
-    unknown: list[str]  # the keys whose values an old switch does not reveal
     options: dict[str, SavedOption]  # what the switch should save for its next start
 
 
@@ -66,7 +58,7 @@ def apply(values: Values, run_dir: RunDir, config: Config) -> int:
 
 def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
     """Make each change and yield its description. Whatever can be checked is checked before the first change."""
-    switch, keep_settings = _read_settings(run_dir, config), values.flag("--keep-settings")
+    switch, keep_settings = _read_settings(run_dir), values.flag("--keep-settings")
     tunnel = {key: text for key, text in config.cluster.request().items() if key.startswith("tunnel_")}
     if not keep_settings:
         diff = _check(values, switch, config)
@@ -76,23 +68,22 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
             client.request(run_dir, JoinCluster(cluster=node))
     if values.flag("--upgrade"):
         yield _upgrade(run_dir)
-        switch = _read_settings(run_dir, config)
-        client.request(run_dir, SyncSettings(options=switch.options))
+        switch = _read_settings(run_dir)
         if causes := readiness.await_processes(run_dir):
             raise SwitchError(f"the switch was upgraded, but does not serve fully; {'; '.join(causes)}")
         if not keep_settings:
             diff = _check(values, switch, config)
     if keep_settings:
         return
-    if switch.cluster and tunnel:  # only now, because the switch before an upgrade may not know these
+    if switch.cluster and tunnel:
         client.request(run_dir, JoinCluster(cluster=tunnel))
         yield f"The tunnel's settings are {'in effect' if switch.cluster.get('secure') else 'saved'}."
-    if "metrics" in (*diff.different, *diff.unknown) and config.metrics:
+    if "metrics" in diff.different and config.metrics:
         client.request(run_dir, ServeMetrics(address=config.metrics))
     if config.metrics:
         yield f"Its metrics are at http://{diff.options['metrics'].values[0]}/metrics."
     is_owner = os.geteuid() in (0, os.stat(run_dir.path).st_uid)
-    if is_owner and not switch.old_release and diff.options != switch.options:
+    if is_owner and diff.options != switch.options:
         client.request(run_dir, SyncSettings(options=diff.options))
     if config.cluster.wants_cluster:
         yield _join(switch, config)
@@ -102,14 +93,10 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
         warn_if_no_gateway(run_dir)
 
 
-def _read_settings(run_dir: RunDir, config: Config) -> RunningSwitch:
+def _read_settings(run_dir: RunDir) -> RunningSwitch:
     """Ask the switch for its settings. Raises SwitchError if it does not answer."""
-    try:
-        reply = client.request(run_dir, SyncSettings())["result"]
-    except client.Unsupported:
-        return _from_status(run_dir, client.request(run_dir, GetStatus())["result"])
-    switch = RunningSwitch(run_dir, reply["values"], saved_options(reply["options"] or {}), reply["cluster"])
-    return switch if reply["options"] is not None else switch._replace(options=_infer_options(switch, config))
+    reply = client.request(run_dir, SyncSettings())["result"]
+    return RunningSwitch(run_dir, reply["values"], saved_options(reply["options"]), reply["cluster"])
 
 
 def compare(switch: RunningSwitch, config: Config, reset: Collection[str]) -> SettingsDiff:
@@ -121,7 +108,7 @@ def compare(switch: RunningSwitch, config: Config, reset: Collection[str]) -> Se
     keys -= set(merged.restored)
     wanted = {key: values for key, values in _after_restart(merged.config, switch).items() if key in keys}
     different = {key: values for key, values in wanted.items() if switch.values.get(key, values) != values}
-    return SettingsDiff(different, [key for key in wanted if key not in switch.values], merged.options)
+    return SettingsDiff(different, merged.options)
 
 
 def _after_restart(config: Config, switch: RunningSwitch) -> dict[str, list[str]]:
@@ -136,33 +123,6 @@ def _after_restart(config: Config, switch: RunningSwitch) -> dict[str, list[str]
     return settings.comparable()
 
 
-def _infer_options(switch: RunningSwitch, config: Config) -> dict[str, SavedOption]:
-    """Treat every value that is not the default as given, because 0.1.0 and 0.2.0 did not record their options."""
-    defaults = _after_restart(Config({}, config.sources, config.file), switch)
-    keys = {key for key, default in defaults.items() if switch.values[key] != default}
-    cpus = len(os.sched_getaffinity(0))
-    if switch.values["workers"] == [str(1 if cpus <= 2 else min(4, cpus // 2))]:  # the default of those versions
-        keys.discard("workers")
-    if keys & {"socket-mode", "socket-group"}:
-        keys |= {"socket-mode", "socket-group"}  # each changes the other's default
-    return {key: SavedOption(tuple(switch.values[key]), config.sources[SETTINGS[key]].origin) for key in sorted(keys)}
-
-
-def _from_status(run_dir: RunDir, status: dict[str, Any]) -> RunningSwitch:
-    """Return what the status of 0.1.0 and 0.2.0 reveals. A feature that is absent has its default settings."""
-    values = actual_socket(run_dir)
-    if not status["fenced"]:  # a fenced program, one that has stalled a worker, gets an additional one
-        values["workers"] = [str(status["workers"])]
-    if "range" in status:
-        values["range"] = [status["range"]]
-    if all(process["role"] != "gateway" for process in status["processes"]):
-        values |= {"egress-gateway": ["false"], "gateway": [], "gateway-allow": [], "proxy-protocol": []}
-    if "gateways" not in capabilities.from_status(status):
-        values["egress"] = ["allow"]
-    started = time.time() - status["uptime_s"]
-    return RunningSwitch(run_dir, values, {}, status["cluster"], capabilities.release(status), started)
-
-
 def _check(values: Values, switch: RunningSwitch, config: Config) -> SettingsDiff:
     """Compare the settings with the switch's. Raises SwitchError if one differs and needs a restart."""
     diff = compare(switch, config, values.all("--reset"))
@@ -174,24 +134,11 @@ def _check(values: Values, switch: RunningSwitch, config: Config) -> SettingsDif
     ]
     if differences:
         upgrade_hint = "; with --keep-settings it only upgrades" if values.flag("--upgrade") else ""
-        advice = "run `appswitch down` (with --force, running programs wait for the next switch)"
-        if switch.old_release:
-            advice = "stop its programs, run `appswitch down`"
         raise SwitchError(
             f"the running switch cannot change these settings (requested {'; '.join(differences)}): "
-            f"{advice}, then repeat this `appswitch up`{upgrade_hint}"
+            "run `appswitch down` (with --force, running programs wait for the next switch), then repeat this "
+            f"`appswitch up`{upgrade_hint}"
         )
-    unknown = [name for name in diff.unknown if name not in applicable]
-    if unknown and not values.flag("--upgrade"):
-        problem = (
-            f"the running switch is version {switch.old_release}, which cannot confirm "
-            f"{', '.join(f'--{name}' for name in unknown)}: repeat this as `appswitch up --upgrade`"
-        )
-        # Only warn if all these settings come from the default file, and it has not changed since the switch read it.
-        from_file = not values.flag("--config") and all(config.is_from_file(SETTINGS[name]) for name in unknown)
-        if not from_file or os.stat(config.file).st_ctime > switch.started:
-            raise SwitchError(problem)
-        warn(problem)
     return diff
 
 
@@ -204,9 +151,7 @@ def _origin(name: str, config: Config) -> str:
 def _join(switch: RunningSwitch, config: Config) -> str:
     """Join the configured cluster if necessary, and return a message that describes the membership."""
     token, cluster = config.cluster.token, switch.cluster
-    # Old switches fail if no member answers, which a token in the settings file must not cause.
-    may_skip = switch.old_release and config.is_from_file(ClusterSpec.token)
-    if cluster is None or (token and (token.label != cluster["label"] or not may_skip)):
+    if cluster is None or token:
         cluster = client.request(switch.run_dir, JoinCluster(cluster=config.cluster.request(), rejoin=True))["result"]
         warn_if_isolated(switch.run_dir)
         warn_if_unreachable(switch.run_dir)

@@ -3,7 +3,6 @@
 Every `appswitch run` imports this module, so whatever only validation needs is imported on use.
 """
 
-from collections.abc import Mapping
 from typing import Any, Protocol, Required, Self, TypedDict, Unpack, overload
 
 lazy from appswitch.model.identity import Refusal
@@ -11,15 +10,12 @@ lazy from appswitch.text import duration
 lazy from appswitch.text.number import whole
 
 NEVER = float("inf")
-_FIRST_RELEASE = "0.1.0"
 
 
 class Traits(TypedDict, total=False):
     """The keyword arguments of `Field`, which each kind passes on."""
 
     group: Required[str]
-    since: Required[str]
-    needs: str | Mapping[str, str]
     inherited: bool
     harmless: bool
     has_label: bool
@@ -34,9 +30,7 @@ class GivenValues(Protocol):
 class Field[T]:
     """A descriptor for one option, named `key` in requests and `option` in flags and labels. On a spec, its value.
 
-    - `group` is its heading in the help, and `since` the release that has introduced it.
-    - `needs` is the capability without which a switch would ignore it, "" for none, or one for each of some values. By
-      default, an option that the first release lacks is a capability of its own.
+    - `group` is its heading in the help.
     - `inherited` says that an exec in a container gets the container's value.
     - `harmless` says that it gives a program nothing, so a sandboxed application may add it without `--accept-changes`.
     - `has_label` and `in_app_file` say that a container's label and a key of app.toml can set it.
@@ -53,8 +47,6 @@ class Field[T]:
         option: str = "",
         *,
         group: str,
-        since: str,
-        needs: str | Mapping[str, str] | None = None,
         inherited: bool = True,
         harmless: bool = False,
         has_label: bool = True,
@@ -62,34 +54,13 @@ class Field[T]:
         needs_python: bool = False,
     ) -> None:
         self.metavar, self.help, self.option = metavar, help, option
-        self.group, self.since, self._needs = group, since, needs
+        self.group = group
         self.inherited, self.harmless, self.needs_python = inherited, harmless, needs_python
         self.has_label, self.in_app_file = has_label, in_app_file
 
     def __set_name__(self, owner: type, key: str) -> None:
         self.key, self.option = key, self.option or key.replace("_", "-")
         self.flag = f"--{self.option}"
-
-    @property
-    def needs(self) -> str | Mapping[str, str]:
-        if self._needs is not None:
-            return self._needs
-        return "" if self.since == _FIRST_RELEASE else self.option
-
-    @property
-    def capabilities(self) -> list[str]:
-        """Every capability that some value needs."""
-        return list(filter(None, [self.needs] if isinstance(self.needs, str) else self.needs.values()))
-
-    def capability_for(self, encoded: object) -> str:
-        """Return the capability that a switch needs for this value of a request, or ""."""
-        if isinstance(self.needs, str):
-            return self.needs if encoded else ""
-        return self.needs.get(str(encoded), "")
-
-    def usage(self, encoded: object) -> str:
-        """Return the option as a message names it: with this value, if only some values need a capability."""
-        return self.flag if isinstance(self.needs, str) else f"{self.flag} {encoded}"
 
     @overload
     def __get__(self, spec: None, owner: type) -> Self: ...

@@ -1,6 +1,6 @@
 """A program's options, declared once: the flags of `run`, a container's labels, and the `register` request.
 
-The help, app.toml, the switch's capabilities and each option's checks follow from its declaration (`fields.Field`).
+The help, app.toml and each option's checks follow from its declaration (`fields.Field`).
 """
 
 from collections.abc import Mapping
@@ -19,7 +19,7 @@ IDENTITY, REACHING, PUBLISHING, BALANCING, OUTSIDE, SANDBOX, COMPATIBILITY = GRO
     "Compatibility and debugging",
 )
 #: Only a container's first program has ports and a health check.
-_HEALTH_CHECK: Traits = {"group": BALANCING, "since": "0.2.0", "needs": "health", "inherited": False, "harmless": True}
+_HEALTH_CHECK: Traits = {"group": BALANCING, "inherited": False, "harmless": True}
 
 
 class ProgramSpec:
@@ -28,19 +28,17 @@ class ProgramSpec:
     `switch.program_request` checks names, addresses, and how the options combine.
     """
 
-    name = Text("NAME", "the program's name, by which others reach it", group=IDENTITY, since="0.1.0")
+    name = Text("NAME", "the program's name, by which others reach it", group=IDENTITY)
     ip = Text(
         "VIP",
         "its virtual IPv4 or IPv6 address (default: derived from the name)",
         group=IDENTITY,
-        since="0.1.0",
         inherited=False,
     )
     hostname = Text(
         "NAME",
         "its own hostname, by which others reach this instance (default: --name)",
         group=IDENTITY,
-        since="0.2.0",
         inherited=False,
         has_label=False,
         needs_python=True,
@@ -50,7 +48,6 @@ class ProgramSpec:
         "add a tag; programs with `group` tags must share a value to connect",
         option="tag",
         group=IDENTITY,
-        since="0.1.0",
         has_label=False,
     )
 
@@ -58,31 +55,25 @@ class ProgramSpec:
         "NAME[:PORT]",
         "make its connections to this service wait until it is up",
         group=REACHING,
-        since="0.1.0",
         harmless=True,
     )
     wait_timeout = Duration(
-        "timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400), group=REACHING, since="0.1.0", harmless=True
+        "timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400), group=REACHING, harmless=True
     )
     wait_in_background = Flag(
         "with --wait-for, let a non-blocking connect() return at once, and complete later",
         group=REACHING,
-        since="0.6.0",
         harmless=True,
     )
     link = Repeated(
         "ALIAS=NAME",
         "make ALIAS resolve as NAME does, for this program only",
         group=REACHING,
-        since="0.3.0",
-        needs="apps",
     )
     host_port = Repeated(
         "PORT|all",
         "let it connect to this TCP port of the machine's own localhost, or to all",
         group=REACHING,
-        since="0.4.0",
-        needs="host-ports",
         inherited=False,
         has_label=False,
     )
@@ -93,7 +84,6 @@ class ProgramSpec:
         "the kernel generator (default: as `up --transport`)",
         ("auto", "tcp", "unix", "no-unix"),
         group=REACHING,
-        since="0.1.0",
         harmless=True,
     )
 
@@ -101,14 +91,11 @@ class ProgramSpec:
         "[HOSTPORT:]PORT",
         "serve its port as http://NAME.localhost:HOSTPORT, for this host only",
         group=PUBLISHING,
-        since="0.3.0",
-        needs="apps",
         inherited=False,
     )
     forward = Flag(
         "offer each TCP port that it listens on at this machine's localhost, to its own user only",
         group=PUBLISHING,
-        since="0.5.0",
         inherited=False,
         has_label=False,
         in_app_file=False,
@@ -117,15 +104,12 @@ class ProgramSpec:
         "[[ADDRESS:]HOSTPORT:]PORT",
         "publish its port at a port of this host",
         group=PUBLISHING,
-        since="0.1.0",
         inherited=False,
     )
     at = Repeated(
         "gateways|HOST",
         "publish at all gateways, or at this one, instead of this host",
         group=PUBLISHING,
-        since="0.2.0",
-        needs="gateways",
         inherited=False,
     )
 
@@ -135,8 +119,6 @@ class ProgramSpec:
         "hash, across all hosts",
         ("round-robin", "random", "spread", "least-connections", "hash"),
         group=BALANCING,
-        since="0.1.0",
-        needs={"least-connections": "balancing", "hash": "balancing"},
         harmless=True,
     )
     weight = Count(
@@ -144,14 +126,11 @@ class ProgramSpec:
         default=1,
         maximum=1000,
         group=BALANCING,
-        since="0.2.0",
-        needs="balancing",
         harmless=True,
     )
     exclusive_ports = Flag(
         "share no port with other programs of its name on this host: the second gets EADDRINUSE",
         group=BALANCING,
-        since="0.5.0",
         harmless=True,
     )
     health = Text(
@@ -170,7 +149,6 @@ class ProgramSpec:
         default=NEVER,
         limits=(0, 86400),
         group=BALANCING,
-        since="0.7.0",
         inherited=False,
         harmless=True,
     )
@@ -180,40 +158,31 @@ class ProgramSpec:
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
         ("allow", "gateway", "deny"),
         group=OUTSIDE,
-        since="0.1.0",
-        needs={"gateway": "gateways"},
     )
     egress_allow = Repeated(
         "DEST[:PORTS]",
         "allow only these outside destinations: a name, *.name, an address, a range, or @FILE",
         group=OUTSIDE,
-        since="0.4.0",
-        needs="allow-lists",
     )
     egress_audit = Flag(
         "allow every outside destination, and record those that --egress-allow would deny",
         group=OUTSIDE,
-        since="0.4.0",
-        needs="allow-lists",
     )
     egress_proxy = Text(
         "URL",
         "connect to the outside through this HTTP proxy, or `none` (default with a list: as `up --egress-proxy`)",
         group=OUTSIDE,
-        since="0.5.0",
         inherited=False,
         in_app_file=False,
     )
     direct_dns = Flag(
         "let it query outside DNS servers itself; by default the switch answers in their place",
         group=OUTSIDE,
-        since="0.7.0",
     )
 
     sandbox = Flag(
         "confine it to the current folder, and close the network except for --egress-allow",
         group=SANDBOX,
-        since="0.5.0",
         inherited=False,
         has_label=False,
         in_app_file=False,
@@ -224,8 +193,6 @@ class ProgramSpec:
         "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",
         ("auto", "seccomp", "ptrace", "kernel"),
         group=COMPATIBILITY,
-        since="0.3.0",
-        needs={"ptrace": "generators", "kernel": "kernel-bind"},
         inherited=False,
     )
     restart_calls = OneOf(
@@ -233,22 +200,16 @@ class ProgramSpec:
         "restart trapped calls that a signal interrupts: auto (where that is likely), always or never",
         ("auto", "always", "never"),
         group=COMPATIBILITY,
-        since="0.5.0",
-        needs={"always": "restart-calls"},
         harmless=True,
     )
     trap_epoll = When(
         "trap epoll_ctl(), so that large servers connect quickly without root: auto (for nginx), always or never",
         group=COMPATIBILITY,
-        since="0.8.0",
-        needs={"always": "trap-epoll"},
         harmless=True,
     )
     allow_renames = Flag(
         "let it move files between folders inside a Landlock sandbox; it then cannot mount anything",
         group=COMPATIBILITY,
-        since="0.5.0",
-        needs="",
         inherited=False,
         has_label=False,
         needs_python=True,
@@ -256,7 +217,6 @@ class ProgramSpec:
     io_uring = Flag(
         "let it use io_uring; a ring can connect, accept and send only with --generator kernel",
         group=COMPATIBILITY,
-        since="0.8.0",
     )
 
     def __init__(self, given: Mapping[Field[Any], object]) -> None:
@@ -265,7 +225,7 @@ class ProgramSpec:
 
     @classmethod
     def from_request(cls, request: Mapping[str, Any]) -> ProgramSpec:
-        """Read the options of a `register` request. Unknown keys are ignored: see `control.capabilities`."""
+        """Read the options of a `register` request. Unknown keys are ignored, for the next release's sake."""
         options = request.get("options", {})
         return cls({field: (request if field in _TOP_LEVEL else options).get(field.key) for field in FIELDS})
 

@@ -11,10 +11,9 @@ from dataclasses import replace
 from functools import cache
 from typing import TypedDict
 
-from appswitch import __version__
+from appswitch import __version__, previous_release
 from appswitch.cluster import member_list
 from appswitch.cluster.ownership import RowCheck
-from appswitch.control import capabilities
 from appswitch.control.requests import Inspect, ListPrograms, ResolveTarget
 from appswitch.linux import features
 from appswitch.linux.isolation import namespace, program_cgroup
@@ -68,7 +67,7 @@ def status(view: View, table: Table) -> StatusRow:
     hosts = switch_health.current_members(table.members(), view.health)
     document: StatusRow = {
         "version": __version__,
-        "capabilities": list(capabilities.CURRENT),
+        "capabilities": list(previous_release.CAPABILITIES),
         "core": core.document(),
         "epoll_reader": {"in_use": view.why_no_epoll_reader is None, "reason": view.why_no_epoll_reader},
         "launched": view.launched,

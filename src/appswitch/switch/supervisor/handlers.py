@@ -3,8 +3,8 @@
 import logging
 from functools import partial
 
-from appswitch import __version__
-from appswitch.control import capabilities, requests
+from appswitch import __version__, previous_release, release
+from appswitch.control import requests
 from appswitch.control.errors import SwitchError
 from appswitch.router import membership, other_hosts
 from appswitch.switch.queries import history, queries, reservations, traffic
@@ -40,7 +40,7 @@ def add_core_handlers(
 ) -> None:
     """Add the handler of each request that belongs to no feature."""
     launches = LaunchRequests(context, programs)
-    dispatcher.on(requests.GetCapabilities, partial(_send_capabilities, context))
+    dispatcher.on(requests.GetRelease, partial(_send_release, context))
     dispatcher.on(requests.GetHealth, partial(_send_health, context, health))
     dispatcher.on(requests.RegisterProgram, programs.register)
     dispatcher.on(requests.AttachDescriptors, programs.attach)
@@ -97,8 +97,8 @@ def _answer_about_faults(view: View, request: requests.AddFault | requests.ListF
     return answer(view, request)
 
 
-def _send_capabilities(context: SupervisorContext, client: ControlClient, _: requests.GetCapabilities) -> None:
-    result = {"version": __version__, "capabilities": capabilities.CURRENT}
+def _send_release(context: SupervisorContext, client: ControlClient, _: requests.GetRelease) -> None:
+    result = {"version": __version__, "release": release.NUMBER, "capabilities": previous_release.CAPABILITIES}
     context.control.reply(client, {"ok": True, "result": result})
 
 
@@ -123,7 +123,7 @@ def _sync_settings(
         settings = settings.with_value(Settings.metrics, stored["metrics"].document["address"])
     result = {
         "values": settings.comparable() | actual_socket(context.run_dir),
-        "options": document.get("options"),  # None if 0.1.0 or 0.2.0 has started the switch
+        "options": document["options"],
         "cluster": cluster.summary(),
     }
     context.control.reply(client, {"ok": True, "result": result})

@@ -12,7 +12,7 @@ from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import switches
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
-from appswitch.control import client, state_homes, wire
+from appswitch.control import state_homes, wire
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import discovery, listing
 from appswitch.features.apps.browse import browsers, policies, profiles, proxy, settings, socks, urls, window
@@ -27,7 +27,6 @@ from appswitch.features.apps.session import Session
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
 from appswitch.linux.isolation import apparmor_label
-from appswitch.model.capabilities import FORWARDERS
 from appswitch.model.sandbox.user_folders import FIREFOX
 
 PROXY_ONLY = Option("--proxy-only", "", "start no browser, but serve the proxy until Ctrl-C, as for another machine")
@@ -56,7 +55,6 @@ def browse(values: Values, args: list[str]) -> int:
     apparmor_label.leave_own_profile()  # otherwise the browser would inherit it
     copy, record = app_copy.find(values)
     record = _check_runner(values, copy, record)
-    client.require(copy.run_dir, {"`appswitch app browse`": FORWARDERS})  # programs could reach the proxy otherwise
     homes = switches.state_homes(values)
     directory = BrowserDir.of_copy(homes, record.name, os.path.dirname(record.file))
     state_homes.record(directory.home, copy.run_dir, permanently=True)  # so that every sandbox can hide it

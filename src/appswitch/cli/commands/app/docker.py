@@ -10,7 +10,7 @@ from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import switches
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
-from appswitch.control import client, state_homes
+from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import docker_plan, docker_status
 from appswitch.features.apps.file import loader, releases
@@ -21,7 +21,6 @@ from appswitch.features.docker import contexts, housekeeping, identity
 from appswitch.features.docker.identity import Fate, GitCheckout, Record
 from appswitch.features.docker.names import OWNER_LABEL, Names, name_of
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
-from appswitch.model.capabilities import FORWARDERS
 
 ON = Option("--docker", "", "give each copy its own Docker containers and data; remembered for all worktrees")
 OFF = Option("--no-docker", "", "end that; the copies' containers and volumes are kept")
@@ -72,7 +71,6 @@ def apply(values: Values, plan: Plan, copy: StateDir, *, has_default_name: bool,
         return plan
     if docker_plan.proxy_label(plan) in (part.label for part in plan.parts.values()):
         raise SwitchError(f"with {ON.name}, {docker_plan.PROXY_PART} is the name of the proxy: rename that part")
-    client.require(copy.run_dir, {ON.name: FORWARDERS})
     socket_path = docker_status.socket_path(copy)
     if len(os.fsencode(socket_path)) > _MAX_SOCKET_PATH or not re.fullmatch(r"[^%?#]+", socket_path):
         raise SwitchError(f"Docker cannot use a socket in {copy.home}: set XDG_STATE_HOME to a short, plain path")

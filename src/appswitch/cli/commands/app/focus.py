@@ -23,7 +23,6 @@ def focus(values: Values, args: list[str]) -> int:
         is_running = False
     if not is_running and not copy.has_runner():
         raise SwitchError(f"{app_copy.not_running_message(values, record)}: start it with `appswitch app up`")
-    client.require(copy.run_dir, {"`appswitch app focus`": "focus"})
     try:
         client.request(copy.run_dir, SetFocus(file=record.digest, forward=not values.flag("--no-forward")))
     except client.Refused as refusal:

@@ -62,8 +62,7 @@ def prepare_up(values: Values, plan: Plan, copy: StateDir) -> None:
         remembered.write(named)
     if not copy.has_runner():
         labels = [part.label for part in plan.parts.values()]
-        with suppress(client.Unsupported):  # a switch up to 0.3.0 remembers no ports
-            client.request(copy.run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(named or ())))
+        client.request(copy.run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(named or ())))
     if ports := in_use(plan):
         origin = ""
         with suppress(SwitchError):  # `chosen` has reported it

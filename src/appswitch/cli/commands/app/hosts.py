@@ -138,8 +138,7 @@ def _check_claims(run_dir: RunDir, part: Part, host: str, user: int | None) -> N
         has_url=bool(part.opens) or part.opens_any,
         user=user,
     )
-    with suppress(client.Unsupported):  # a switch up to 0.8.0 cannot check
-        client.request(run_dir, request)
+    client.request(run_dir, request)
 
 
 def _refusal(part: Part, cluster: ClusterParts) -> str | None:

@@ -14,12 +14,9 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReserveNames
 from appswitch.features.apps import discovery, readiness, state
 from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.host_ports import in_use
 from appswitch.features.apps.plan import Plan
 from appswitch.launch import confine
 from appswitch.model.apps.focus import MAX_REMEMBERED
-from appswitch.model.capabilities import CLUSTER_PORTS, HOST_PORTS
-from appswitch.model.options.program_spec import ProgramSpec
 
 
 def is_named(values: Values) -> bool:
@@ -63,19 +60,6 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
     running = [each for each in own if each[0].has_runner()]
     usable = (copy.run_dir.path for copy, record in (*running, *neighbors) if not discovery.is_cut_off(copy, record))
     with find_or_start_switch(next(usable, values.one("--run-dir"))) as switch:
-        needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
-        needed |= {"--sandbox": ProgramSpec.sandbox.capability_for(True)} if plan.sandbox else {}
-        if any(part.is_exclusive_in_cluster for part in plan.parts.values()):
-            needed['exclusive-ports = "cluster"'] = CLUSTER_PORTS
-        client.require(switch.run_dir, needed)
-        if any(part.has_exclusive_ports for part in plan.parts.values()):
-            try:
-                client.require(switch.run_dir, {"exclusive ports": ProgramSpec.exclusive_ports.capability_for(True)})
-            except client.Unsupported:
-                warn(
-                    "the running switch is too old for exclusive ports, so parts that take the same port share it: run "
-                    "`appswitch up --upgrade`, then restart the application"
-                )
         _report_names(switch.run_dir, plan)
         return switch.run_dir
 
@@ -111,5 +95,5 @@ def _report_names(run_dir: RunDir, plan: Plan) -> None:
     subdomains = sorted(name for name in earlier if "." in name)
     reported = list((earlier | dict.fromkeys(plan.hosts, plan.application) | in_use).items())
     request = ReserveNames(names=subdomains[:MAX_REMEMBERED], applications=dict(reported[-MAX_REMEMBERED:]))
-    with suppress(client.Unsupported, client.Refused):  # a switch up to 0.3.0 has no subdomains
+    with suppress(client.Refused):
         client.request(run_dir, request)

@@ -9,8 +9,7 @@ from appswitch.cli.commands.policy.observed import Ask, lookups_of
 from appswitch.cli.output.formatting import Row
 from appswitch.cli.parsing.options import suggestion
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import GetStatus, ListDenials, ListFlows, ManagePolicy
-from appswitch.model.capabilities import ALLOW_LISTS
+from appswitch.control.requests import ListDenials, ListFlows, ManagePolicy
 from appswitch.model.options import allow_list_suggestion as lists
 from appswitch.model.options.allow_list import is_network, split_ports
 from appswitch.model.telemetry.flow import MAX_LIMIT
@@ -49,8 +48,6 @@ def _lookup_note(name: str) -> str:
 
 def suggest_list(ask: Ask, wanted: str | None, seconds: float) -> SuggestedList:
     """Return the list of the program `wanted`, or else of the last one that was audited. Raises SwitchError."""
-    if ALLOW_LISTS not in ask(GetStatus()).get("capabilities", ()):
-        raise SwitchError("the running switch is too old for allow lists: run `appswitch up --upgrade`")
     start, stored = time.time() - seconds, ask(ListDenials())
     recent = [row for row in stored if datetime.fromisoformat(row["time"]).timestamp() >= start]
     denials, request = list(filter(lists.is_about_list, recent)), ListFlows(seconds=seconds, limit=MAX_LIMIT)

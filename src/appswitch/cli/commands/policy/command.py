@@ -178,10 +178,6 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         return result | {"errors": _report_problems(source, [invalid.problem])}
     errors = list(review.failed_tests(document))
     warnings = [*document.warnings, *review.shadowed_rules(document), *owner_review.unowned_selectors(document)]
-    for feature, line in document.features().items() if live else ():
-        if feature not in ask(values, GetStatus()).get("capabilities", ()):
-            text = f"the running switch is too old to enforce {feature}, and would ignore them"
-            errors.append(Problem(line, 1, f"{text}: run `appswitch up --upgrade`"))
     if live and not errors:
         inventory = Inventory(ask(values, ManagePolicy(action="inventory")))
         result["replaces"], old = _current_policy(values, inventory)

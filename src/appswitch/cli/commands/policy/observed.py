@@ -17,7 +17,6 @@ from appswitch.control.requests import AskHosts, ListFlows, ListPrograms
 from appswitch.model import domains
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
 from appswitch.model.apps import app_tags
-from appswitch.model.capabilities import DOMAINS
 from appswitch.model.identity import vip_behind
 from appswitch.model.options.allow_list_suggestion import Lookups
 from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow
@@ -26,7 +25,7 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
 from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, OUTBOUND, PASSED, REFUSED
 from appswitch.switch.policy.inventory import parties
-from appswitch.text.names import describe_each, format_hosts, format_names, group_names, merge_omissions
+from appswitch.text.names import describe_each, format_hosts, group_names, merge_omissions
 
 Ask = Callable[[requests.ControlRequest], Any]
 _MAX_QUERIES = 200
@@ -60,14 +59,7 @@ def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], l
         programs += [party for party in parties(Access(), host, host_programs) if not party.name]
     seen = {flow for row in rows + failed if (flow := seen_in_flow(row))}
     seen |= set(seen_in_connections(ends, programs, rows))
-    if DOMAINS in status.get("capabilities", ()):
-        reply = ask(requests.ManagePolicy(action="lookups"))
-        named = with_domains(seen, lookups_of(reply, rows + failed))
-        if not reply["outdated"]:
-            seen = named
-        elif named != seen:
-            hosts = format_names(reply["outdated"])
-            gaps.append(f"this has addresses instead of names, because these members are too old for `domain`: {hosts}")
+    seen = with_domains(seen, lookups_of(ask(requests.ManagePolicy(action="lookups")), rows + failed))
     return seen, programs, list(dict.fromkeys(gaps))
 
 

@@ -18,7 +18,7 @@ from appswitch.trap.options import ProgramOptions
 
 #: These change nothing, and reach no further than the cluster.
 _READING = (
-    *(requests.GetCapabilities, requests.GetStatus, requests.GetTrustStatus, requests.GetFlowTotals, requests.GetApp),
+    *(requests.GetRelease, requests.GetStatus, requests.GetTrustStatus, requests.GetFlowTotals, requests.GetApp),
     *(requests.ListServices, requests.ListMembers, requests.ListDenials, requests.ListReservations),
     *(requests.GetAllowLists, requests.ListFaults),
     *(requests.ListPrograms, requests.Inspect, requests.ResolveTarget, requests.FindHosts, requests.ClusterQuery),
