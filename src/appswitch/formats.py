@@ -14,11 +14,16 @@ Files that outlive a switch:
     policy.json              0.2.0   POLICY_FILE         switch/policy/history.py
     trust.json               0.3.0   TRUST_FILES         features/secure/files/trust_file.py
     reservations.json        0.4.0   RESERVATIONS_FILE   features/secure/files/reservation_file.py
+    `trust export`           0.3.0                       features/secure/trust/certificates.py
+    the audit log            0.4.0                       features/secure/files/audit_log.py
     unserved programs        0.2.0                       switch/unserved_programs.py
     an application's state   0.3.0                       features/apps/state.py
+    its env files            0.4.0                       features/apps/state.py
+    remembered host ports    0.4.0                       features/apps/host_ports.py
     a copy's origin          0.5.0                       features/apps/state.py
     its application          0.9.0                       features/apps/state.py
     links to state homes     0.5.0                       control/state_homes.py
+    the runtime's settings   0.2.0                       features/containers/install.py, native/container/runc.c
     compose.json             0.5.0   COMPOSE_FILE        features/containers/supervisor/local_services.py
     an application's sandbox 0.5.0   SANDBOX_FILE        features/apps/sandbox/store.py
     the sandbox of a link    0.6.0   SANDBOX_FILE        features/apps/sandbox/store.py
@@ -127,25 +132,17 @@ Two formats without a number have changed. Since 0.2.0, the connection header ha
 the cluster.json of a secure member has `secure_seeds` in place of `seeds`, so that versions up to 0.2.0 refuse it.
 """
 
-#: Written by all releases since 0.2.0.
+# The versions of stored files. Every later release must read each of them: tests/unit/stored has the fixtures.
 POLICY_FILE = 1
-#: 0.3.0 writes 1. Later releases write 2 once the file has something that 0.3.0 would misread.
+#: Both have the same keys. Format 2 may have checkpoints, revocations, proposals and tokens for ephemeral hosts.
 TRUST_FILES = (1, 2)
-#: Written since 0.4.0.
 RESERVATIONS_FILE = 1
-#: Written since 0.5.0. Earlier releases do not read the file, and start the application without its sandbox.
 SANDBOX_FILE = 1
-#: Written since 0.5.0. Earlier releases do not read the file.
 COMPOSE_FILE = 1
-#: Written since 0.5.0. For a container that an earlier release has started, the switch writes it when it takes over.
 LABELS_FILE = 1
-#: Written since 0.6.0. For a copy that an earlier release has started, the set begins with the parts that it runs.
 PART_SET_FILE = 1
-#: Written since 0.6.0. Earlier releases do not read the file.
 PART_HOSTS_FILE = 1
-#: Written since 0.9.0. Earlier releases do not read the file, and start the folder's Procfile if it has one.
 COMMAND_FILE = 1
-#: Written since 0.9.0. Earlier releases do not read the file, and start the application without its own Docker.
 DOCKER_OPTION_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
