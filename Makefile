@@ -5,17 +5,13 @@ SHELL := /bin/bash
 .NOTPARALLEL:
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-extended test-tools test-all \
   test-other-modes test-settings test-secure check-release test-new-docker test-new-podman test-bare packages-for-core packages-for-demo \
-  packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels pythons oldest \
+  packages-for-tests image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages test-distro kernels \
   coverage differential soak reloads cli-reference python-reference listener-reference pictures suites suites-projects compat lint fuzz fuzz-traps \
   difference-reference test-example test-agents test-starter test-app-docker docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
 INSTALLED := $(VENV)/.installed
-# The environment with the distribution's Python. Packages and the image are built there, because another Python would
-# add its own folders and libraries to them. The oldest versions of the libraries, the fuzzer and the emulated
-# Debian systems also need it.
-SYSTEM_VENV := build/system-python
 
 # Extra arguments for the tools behind the targets: make test PYTEST_ARGS="-k nginx"
 PYTEST_ARGS ?=
@@ -47,7 +43,6 @@ ENGINE_SUITES ?= trixie experimental
 RELEASE ?= 1
 # The name that `make image` gives the DaemonSet's image, also in the manifest.
 IMAGE ?= localhost/appswitch:latest
-PYTHONS ?= python3.11 python3.12 python3.13 python3.14 python3.14t python3.15 conda-python3.13
 # How many programs `make differential` generates, and the first seed. DIFF_PROGRAM replays one that a failure printed.
 DIFF_EXAMPLES ?= 10000
 DIFF_SEED ?= 1
@@ -66,7 +61,7 @@ Test       make test | test-bare    Run the quick tests (PYTEST_ARGS="-k nginx")
 In depth   make compat | suites | differential       Compare with native sockets
            make suites-projects | test-agents | test-starter   Run the tests of libuv, Node and Twisted; coding agents; an npm starter (root)
            make soak | reloads | fuzz | fuzz-traps   Kill processes and reload servers under load; fuzz the input
-           make kernels | pythons | oldest | test-settings   Try other kernels, interpreters, libraries and settings
+           make kernels | test-settings              Try other kernels and settings
 Measure    make bench               Run host and, as root, workloads (WordPress, Django, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app testing; as root: workloads streams busy datagrams pressure app-docker
@@ -114,26 +109,19 @@ $(INSTALLED)-dev: $(INSTALLED) | venv
 	@tools/venv.sh $(VENV) dev
 	@touch $@
 
-$(SYSTEM_VENV)/.installed: $(INSTALLED) | packages-for-core
-	@tools/venv.sh --system $(SYSTEM_VENV) && tools/venv.sh $(SYSTEM_VENV) dev
-	@touch $@
-
-$(SYSTEM_VENV)/.installed-kubernetes: $(SYSTEM_VENV)/.installed
-	@tools/venv.sh $(SYSTEM_VENV) kubernetes
-	@touch $@
-
 # Targets that need the compiled core install a compiler first, if they have the privileges.
 core: packages-for-core dev
 	@$(build_parts)
 
 # A target's packages are installed together with those of .venv, so that a user without privileges gets one command.
+# Without a suitable Python, nothing is installed.
 CORE_PACKAGES := gcc libc6-dev python3-dev
 packages-for-core:
 	@for_venv=$$(tools/venv.sh --missing $(VENV)) && \
 	  tools/debian-packages.sh $${for_venv:+--required} $$for_venv $(CORE_PACKAGES) >/dev/null
 
 packages-for-demo:
-	@tools/debian-packages.sh --required $$(tools/venv.sh --missing $(VENV)) curl >/dev/null
+	@for_venv=$$(tools/venv.sh --missing $(VENV)) && tools/debian-packages.sh --required $$for_venv curl >/dev/null
 
 # The BPF programs of the kernel generator.
 bpf: core
@@ -255,9 +243,9 @@ $(INSTALLED)-kubernetes: $(INSTALLED) | core
 	@touch $@
 
 # Build the DaemonSet's image and manifest into dist/ (IMAGE=NAME:TAG).
-image: core $(SYSTEM_VENV)/.installed-kubernetes
+image: core $(INSTALLED)-kubernetes
 	@left_out="$$(tools/debian-packages.sh patchelf)" && test -z "$$left_out"
-	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m packages.image dist "$(IMAGE)"
+	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image dist "$(IMAGE)"
 
 build/kubernetes/bin/kubelet:
 	@command -v micromamba >/dev/null || { echo "Kubernetes is installed from conda-forge, which needs micromamba:" \
@@ -265,10 +253,10 @@ build/kubernetes/bin/kubelet:
 	@micromamba create --yes --quiet --prefix "$$PWD/build/kubernetes" --override-channels --channel conda-forge \
 	  kubernetes-server=1.34 kubernetes-node=1.34 kubernetes-client=1.34 etcd coredns
 
-kubernetes-lab: core $(INSTALLED)-kubernetes $(SYSTEM_VENV)/.installed-kubernetes build/kubernetes/bin/kubelet
+kubernetes-lab: core $(INSTALLED)-kubernetes build/kubernetes/bin/kubelet
 	@left_out="$$(tools/debian-packages.sh patchelf containerd runc containernetworking-plugins busybox-static iproute2 \
 	  iptables openssl curl procps debootstrap python3 nginx-light wrk)" && test -z "$$left_out"
-	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m packages.image build/image
+	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image build/image
 
 # Real kubelets in namespaces, with AppSwitch installed by its manifest (as root).
 test-kubernetes: kubernetes-lab
@@ -313,9 +301,9 @@ test-starter: core
 	@$(VENV_PYTHON) -m pytest tests/external/starter/check_starter.py -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # Build a deb, an rpm, a wheel and an sdist into dist/.
-packages: bpf $(SYSTEM_VENV)/.installed
+packages: bpf
 	@tools/debian-packages.sh rpm >/dev/null
-	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m packages "$(RELEASE)"
+	@PYTHONPATH=tools $(VENV_PYTHON) -m packages "$(RELEASE)"
 
 # Try the packages on bare Debian 12 and 13, and under their systemd (as root).
 test-packages: packages
@@ -330,25 +318,8 @@ test-distro: packages
 	@$(VENV_PYTHON) -m pytest tests/external/distro/check_*.py -v -o timeout=3600 -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
 # The demo and tests of trapped calls on Debian's kernels and on Arm, emulated (as root; KERNELS_ARGS=-h).
-kernels: bpf $(SYSTEM_VENV)/.installed
-	@PYTHONPATH=tools $(SYSTEM_VENV)/bin/python -m kernels $(KERNELS_ARGS)
-
-# The demo and a sandbox with each interpreter in PYTHONS. Those that are missing or start with "conda-" come from
-# conda-forge, which needs micromamba. Its builds lack parts of the standard library (linux/stdlib_gaps.py).
-# Sandboxes run as an ordinary user, who must be able to read the checkout.
-pythons: core
-	@tools/debian-packages.sh curl >/dev/null
-	@for python in $(PYTHONS); do \
-	  python=$$(tools/python.sh "$$python" build/interpreters) && PYTHON=$$python tools/venv.sh build/python || exit 1; \
-	  build/python/bin/python tools/demo.py >build/python/demo.log || { cat build/python/demo.log; exit 1; }; \
-	  build/python/bin/python -m pip install --quiet --disable-pip-version-check pytest pytest-timeout hypothesis && \
-	  build/python/bin/python -m pytest -q tests/system/sandbox/test_sandbox_leftovers.py $(PYTEST_ARGS) || exit 1; \
-	  echo "It works with $$(build/python/bin/python --version)"; \
-	done
-
-# Try the oldest versions of the libraries that pyproject.toml allows, with the distribution's Python.
-oldest: $(SYSTEM_VENV)/.installed
-	@tools/oldest.sh $(SYSTEM_VENV)
+kernels: bpf
+	@PYTHONPATH=tools $(VENV_PYTHON) -m kernels $(KERNELS_ARGS)
 
 # Random programs, natively and under the switch (DIFF_EXAMPLES, DIFF_SEED, DIFF_PROGRAM).
 differential: dev
@@ -442,11 +413,10 @@ lint: dev
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports
 
-# Fuzz every decoder for a minute; findings are saved in build/fuzz. Atheris has no build for Python 3.15.
-fuzz: dev $(SYSTEM_VENV)/.installed
-	@tools/venv.sh $(SYSTEM_VENV) fuzz
+# Fuzz every decoder for a minute; findings are saved in build/fuzz.
+fuzz: dev
 	@targets="$(FUZZ_TARGETS)" && test -n "$$targets" && mkdir -p build/fuzz && cd build/fuzz && for target in $$targets; do \
-	  echo "== $$target" && PYTHONPATH=../../tools ../../$(SYSTEM_VENV)/bin/python -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
+	  echo "== $$target" && PYTHONPATH=../../tools ../../$(VENV_PYTHON) -m fuzz.run $$target $(FUZZ_SECONDS) $$target || exit 1; \
 	done
 
 # Fuzz the trap handlers, then the core under sanitizers; FUZZ_SECONDS each.

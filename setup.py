@@ -29,7 +29,7 @@ class BuildWithRuntime(build_py):
 
 class BuildCore(build_ext):
     def get_ext_filename(self, fullname: str) -> str:
-        """Return the name that every supported Python imports. The default of 3.15 is unknown to older ones."""
+        """Return the name that `make venv` gives the core too, so that neither build hides the other."""
         import build_core
 
         return os.path.join(*fullname.split(".")[:-1], build_core.FILE_NAME)
@@ -59,7 +59,7 @@ def setup_for_linux() -> None:
         ext_modules=[] if build_core.core.IS_FREE_THREADED else [core],
         data_files=data,
         cmdclass={"build_ext": BuildCore, "build_py": BuildWithRuntime},
-        options={} if build_core.core.IS_FREE_THREADED else {"bdist_wheel": {"py_limited_api": "cp311"}},
+        options={} if build_core.core.IS_FREE_THREADED else {"bdist_wheel": {"py_limited_api": "cp315"}},
     )
 
 

@@ -19,7 +19,7 @@ FILE_NAME = "_core.abi3.so"
 FLAGS = [
     *("-std=gnu11", "-fvisibility=hidden", "-fstack-protector-strong", "-fno-plt", "-flto=auto"),
     *("-Wall", "-Wextra", "-Wconversion", "-Werror"),
-    "-DPy_LIMITED_API=0x030B0000",
+    "-DPy_LIMITED_API=0x030F0000",
     f"-DSOURCES={core.checksum()}",
 ]
 COMPILER = shlex.split(os.environ.get("CC") or "cc")
@@ -36,8 +36,6 @@ def build(target: Path, sources: Iterable[Path] = SOURCES, flags: Iterable[str] 
 
 
 def main() -> None:
-    for shadowing in Path(core.__file__).parent.glob("_core.abi3-*.so"):  # from a release's install with Python 3.15
-        shadowing.unlink()
     if core.unavailable_reason() is None:
         return
     if core.IS_FREE_THREADED:

@@ -1,23 +1,14 @@
 #!/usr/bin/env bash
-# Print the path of an interpreter.  If python3.N does not run here, install conda-forge's into a folder.
-# conda-python3.N always means conda-forge's.
+# Install conda-forge's newest build of the Python in .python-version into a new folder, for use on another system.
 #
-#   python.sh INTERPRETER FOLDER
+#   python.sh FOLDER PREFIX [PROCESSOR]
+#
+# PREFIX is the folder's path on that system.  conda writes it into the files, as the place of OpenSSL's settings for example.
 set -euo pipefail
-python=${1#conda-}
-folder=$(realpath -m "$2")/$python
-if [[ $1 != conda-* ]] && "$python" -c 'import sys; print(sys.executable)' 2>/dev/null; then
-  exit
-fi
-[[ $python =~ ^python3\.[0-9]+t?$ ]] || { echo "$python does not run: give PYTHONS paths, or names such as python3.13." >&2; exit 1; }
-if [[ ! -x $folder/bin/$python ]]; then
-  command -v micromamba >/dev/null || {
-    echo "$python is not found: put it on the path, or micromamba (https://mamba.readthedocs.io), which then installs it." >&2
-    exit 1
-  }
-  echo "Installing $python from conda-forge into $folder" >&2
-  package=python=${python#python}
-  [[ $python != *t ]] || package=python-freethreading=${python//[a-z]/}
-  micromamba create --quiet --yes --prefix "$folder" --override-channels --channel conda-forge "$package" >&2
-fi
-echo "$folder/bin/$python"
+command -v micromamba >/dev/null || {
+  echo "Python is installed from conda-forge, which needs micromamba: put it on the path (https://mamba.readthedocs.io), then try again." >&2
+  exit 1
+}
+version=$(tr -d '[:space:]' <"$(dirname "$0")/../.python-version") processor=${3:-$(uname -m)}
+micromamba create --quiet --yes --no-pyc --always-copy --prefix "$(realpath -m "$1")" --relocate-prefix "$2" \
+  --platform "linux-${processor/x86_64/64}" --override-channels --channel conda-forge "python=$version.*=*_cp${version/./}" >&2

@@ -2,20 +2,19 @@
 # Make the virtual environment named on the command line (or repair it) and install the project into it, editable.
 # With an extra of pyproject.toml after its name, such as "dev" or "docs": only add the tools of that extra.
 # With --made-with PYTHON before its name: exit with 0 only if it was created with that interpreter.
-# With --system before its name: ignore .python-version, and so prefer the distribution's interpreter.
 # With --missing before its name: only print the Debian packages that making it would install.
 #
-# The interpreter is the version in .python-version, or else any Python 3.11 or later.  One that every user may execute is
+# The interpreter is the version in .python-version, or else any later one.  One that every user may execute is
 # preferred to both, because programs of ordinary users run under it too and an interpreter in somebody's private home
-# could not be started by them.  PYTHON=… overrides.
+# could not be started by them.  If there is none, uv installs it.  PYTHON=… overrides.
 set -euo pipefail
 umask 022
 here=$(dirname "$0")
 
 say() { printf '%s\n' "$*" >&2; }
 
-# new_enough PYTHON: 3.11 or later.
-new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null; }
+# new_enough PYTHON: 3.15 or later.
+new_enough() { "$1" -c 'import sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null; }
 
 # for_everybody PYTHON: its executable and its library can be reached by every user.
 for_everybody() {
@@ -53,17 +52,17 @@ if [[ $1 == --made-with ]]; then
   made_with "$(executable "$2")"
   exit
 fi
-only_list= preferred=python$(tr -d '[:space:]' <"$here/../.python-version")
-[[ $1 != --system ]] || { preferred=/usr/bin/python3; shift; }
+only_list= version=$(tr -d '[:space:]' <"$here/../.python-version")
 [[ $1 != --missing ]] || { only_list=yes; shift; }
 venv=$1 extra=${2:-}
 [[ -z ${PYTHON:-} ]] || PYTHON=$(executable "$PYTHON")
 
+# choose: print the interpreter for a new virtual environment, or say why there is none.
 choose() {
   local candidate private=
   if [[ -n ${PYTHON:-} ]]; then
     command -v "$PYTHON" >/dev/null || { say "PYTHON=$PYTHON is not found."; return 1; }
-    new_enough "$PYTHON" || { say "PYTHON=$PYTHON is not Python 3.11 or later."; return 1; }
+    new_enough "$PYTHON" || { say "PYTHON=$PYTHON is not Python 3.15 or later."; return 1; }
     echo "$PYTHON"
     return
   fi
@@ -74,17 +73,22 @@ choose() {
       return
     fi
     private=${private:-$candidate}
-  done < <(type -aP "$preferred" || true
-           printf '%s\n' /usr/bin/python3 /usr/local/bin/python3 /usr/{,local/}bin/python3.{11..19}
-           type -aP python3 python3.{11..19} || true)
-  [[ -n $private ]] || return 1
-  say "Using $private, which other users of this machine cannot run."
-  echo "$private"
+  done < <(type -aP "python$version" || true
+           printf '%s\n' /usr/bin/python3 /usr/local/bin/python3 /usr/{,local/}bin/python3.{15..19}
+           type -aP python3 python3.{15..19} || true)
+  if [[ -n $private ]]; then
+    echo "$private"
+  elif command -v uv >/dev/null; then
+    uv python install --no-bin "$version" >&2 && uv python find --system --no-project "$version"
+  else
+    say "AppSwitch needs Python $version: install uv (https://docs.astral.sh/uv/), with which make gets it, or name yours with PYTHON=/path/to/python$version."
+    return 1
+  fi
 }
 
 # is_usable: the virtual environment works, and has the requested interpreter.
 is_usable() {
-  "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null &&
+  "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 15))' 2>/dev/null &&
     { [[ -z ${PYTHON:-} ]] || made_with "$PYTHON"; }
 }
 
@@ -92,19 +96,17 @@ is_usable() {
 venv_package() { "$1" -c 'import ensurepip, venv' 2>/dev/null || echo "$(basename "$1")-venv"; }
 
 if [[ -n $only_list ]]; then
-  if ! is_usable && python=$(choose 2>/dev/null); then
+  if ! is_usable; then
+    python=$(choose)
     venv_package "$python"
   fi
   exit 0
 fi
 
 if ! is_usable; then
-  [[ -z ${PYTHON:-} ]] || choose >/dev/null || exit 1 # check before deleting the old environment
+  python=$(choose)
+  [[ -n ${PYTHON:-} ]] || for_everybody "$python" || say "Using $python, which other users of this machine cannot run."
   rm -rf "$venv"
-  if ! python=$(choose); then
-    "$here/debian-packages.sh" --required python3 python3-venv >/dev/null
-    python=$(choose) || { say 'No Python 3.11 or later found: install one, or name it with PYTHON=/path/to/python3.'; exit 1; }
-  fi
   package=$(venv_package "$python")
   if [[ -n $package ]]; then
     "$here/debian-packages.sh" --required "$package" >/dev/null

@@ -20,12 +20,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        parts: [docs lint oldest, test-bare, test-slow, test-secure test-no-core]
+        parts: [docs lint, test-bare, test-slow, test-secure test-no-core]
     steps:
       - run: apt-get update && apt-get install --yes git make python3
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the tests run the released versions
+          fetch-depth: 0 # the tests run the previous release
           persist-credentials: false
       - uses: actions/setup-node@v4
         with:

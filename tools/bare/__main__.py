@@ -1,7 +1,6 @@
-"""Run commands in a copy of the checkout, on a Debian system that has only git, make and Python (as root)."""
+"""Run commands in a copy of the checkout, on a Debian system that has only git, make and this Python (as root)."""
 
 import argparse
-import ctypes
 import os
 import subprocess
 import sys
@@ -10,7 +9,6 @@ from collections.abc import Callable, Iterable
 from .system import CHECKOUT, BareSystem
 
 _README_COMMANDS = ("make demo", "make test")
-_CLONE_NEWNS = 0x20000
 
 
 def _parse_arguments() -> argparse.Namespace:
@@ -25,8 +23,10 @@ def _parse_arguments() -> argparse.Namespace:
 
 def _make_mounts_private() -> None:
     """Give this process a mount namespace, so that its mounts end with it. Raises OSError or CalledProcessError."""
-    if ctypes.CDLL(None).unshare(_CLONE_NEWNS) != 0:
-        raise OSError("that needs root with CAP_SYS_ADMIN")
+    try:
+        os.unshare(os.CLONE_NEWNS)
+    except OSError:
+        raise OSError("that needs root with CAP_SYS_ADMIN") from None
     subprocess.run(["mount", "--make-rslave", "/"], capture_output=True, text=True, check=True)
 
 

@@ -4,13 +4,14 @@ import os
 import shutil
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
 
 from . import settings
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-#: What it takes to clone the project and to type its first command.
+#: What it takes to clone the project and to type its first command. The tests' programs run on python3.
 PACKAGES = ("git", "make", "python3", "ca-certificates")
 
 _FOLDER = CHECKOUT / "build/bare"
@@ -35,6 +36,7 @@ class BareSystem:
         self._set_up("apt-get", "update")
         self._set_up("apt-get", "install", "--yes", "--no-install-recommends", *PACKAGES, *packages)
         shutil.rmtree(self._root / "var/lib/apt/lists")  # a new container has none either
+        self._lend_python()
         if user != "root":
             self._set_up("useradd", "--create-home", user)
         self._clone = f"{_home(user)}/appswitch"
@@ -70,6 +72,14 @@ class BareSystem:
             path.unlink(missing_ok=True)  # a link would lead to this machine's file
             path.write_text(text)
         return settings.environment(os.environ, pip) | {"PATH": _ROOT_PATH}
+
+    def _lend_python(self) -> None:
+        """Give the system this process's interpreter, because Debian's own is too old for AppSwitch."""
+        prefix, name = Path(sys.base_prefix).resolve(), f"python{sysconfig.get_python_version()}"
+        if prefix == Path("/usr"):
+            raise OSError("it cannot borrow the distribution's Python: name another with PYTHON=/path/to/python3")
+        (self._root / "usr/local/bin" / name).symlink_to(prefix / "bin" / name)
+        _output("mount", "--bind", "--options=ro,X-mount.mkdir", prefix, f"{self._root}{prefix}")
 
     def _set_up(self, *command: str) -> None:
         _output(*self._enter("root", "/", *command), env=self._variables | {"DEBIAN_FRONTEND": "noninteractive"})

@@ -4,6 +4,7 @@ import fcntl
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tomllib
 from pathlib import Path
 from typing import BinaryIO
@@ -13,9 +14,12 @@ from tools import build_core
 FOLDER = Path("build/kernels")
 PROCESSORS = {"amd64": "x86_64", "arm64": "aarch64"}
 _PACKAGES = (
-    "busybox-static bash dash coreutils util-linux libc-bin kmod curl iproute2 netbase python3 libpython3-dev "
+    "busybox-static bash dash coreutils util-linux libc-bin kmod curl iproute2 netbase python3 "
     "gcc libc6-dev nftables procps grep sed mount wireguard-tools"
 )
+#: Where the machine has the Python that runs AppSwitch and pytest. The tests' programs run on Debian's.
+_PREFIX = "opt/python"
+_PYTHON = f"python{sysconfig.get_python_version()}"
 _TEST_TOOLS = ("pytest", "pytest-timeout", "hypothesis", "dnslib")
 #: The kernel loads these modules on demand, as on an installed system.
 _MODULES = ("tun", "veth", "dummy", "*_diag", "sch_ingress", "cls_bpf", "bridge", "stp", "llc", "nf*", "*crc32c*")
@@ -50,10 +54,10 @@ def make(release: str, architecture: str, script: str) -> tuple[Path, BinaryIO]:
 def _build(release: str, architecture: str, script: str) -> tuple[Path, Path]:
     kernel = _unpacked(release, release, architecture, f"linux-image-{architecture}")
     system = _unpacked("system", "bookworm", architecture, _PACKAGES)
-    _add_libraries(system, PROCESSORS[architecture])
+    _add_python(system, PROCESSORS[architecture])
     root = FOLDER / "root"
     shutil.rmtree(root, ignore_errors=True)
-    for name in ("bin", "sbin", "lib", "lib64", "etc", "usr"):
+    for name in ("bin", "sbin", "lib", "lib64", "etc", "usr", "opt"):
         if (system / name).exists():
             shutil.copytree(system / name, root / name, symlinks=True, ignore=_UNUSED)
     _add_modules(root, kernel)
@@ -65,18 +69,20 @@ def _build(release: str, architecture: str, script: str) -> tuple[Path, Path]:
     return file, FOLDER / "initramfs"
 
 
-def _add_libraries(system: Path, processor: str) -> None:
+def _add_python(system: Path, processor: str) -> None:
     wanted = [*tomllib.loads(Path("pyproject.toml").read_text())["project"]["dependencies"], *_TEST_TOOLS]
-    target = system / "usr/local/lib/python3.11/dist-packages"
-    stamp = target / "installed.txt"
+    prefix = system / _PREFIX
+    target, stamp = prefix / "lib" / _PYTHON / "site-packages", prefix / "installed.txt"
     if stamp.exists() and stamp.read_text() == str(wanted):
         return
-    shutil.rmtree(target, ignore_errors=True)
+    shutil.rmtree(prefix, ignore_errors=True)
+    _run("tools/python.sh", prefix, f"/{_PREFIX}", processor)
     options = [f"--platform=manylinux{kind}_{processor}" for kind in ("2014", "_2_28", "_2_34")]
-    options += ["--python-version=3.11", "--only-binary=:all:", "--constraint=requirements-dev.txt"]
+    options += ["--only-binary=:all:", "--constraint=requirements-dev.txt"]
     _run(sys.executable, "-m", "pip", "install", "-qq", "--target", target, *options, *wanted)
     (target / "checkout.pth").write_text("/checkout/src\n")
-    _run(sys.executable, "-m", "compileall", "-q", system / "usr/lib/python3.11")
+    _run(sys.executable, "-m", "compileall", "-q", "-x", "/test/", target.parent)
+    _run("/usr/bin/python3", "-m", "compileall", "-q", *system.glob("usr/lib/python3.*"))
     stamp.write_text(str(wanted))
 
 
@@ -94,7 +100,7 @@ def _add_checkout(target: Path, system: Path, processor: str) -> None:
         shutil.copytree(name, target / name)
     for name in ("pyproject.toml", "README.md"):
         shutil.copy(name, target)
-    headers = [f"-isystem{system}/usr/include/python3.11", f"-idirafter{system}/usr/include"]
+    headers = [f"-isystem{system}/{_PREFIX}/include/{_PYTHON}", f"-idirafter{system}/usr/include"]
     flags = ["-shared", "-fPIC", "-O2", *build_core.FLAGS, *headers]
     core = target / "src/appswitch/trap" / build_core.FILE_NAME
     _run(f"{processor}-linux-gnu-gcc", *flags, "-o", core, *build_core.SOURCES)

@@ -24,8 +24,8 @@ printf '%s\n' '127.0.0.1 localhost emulated' '::1 localhost' >/etc/hosts
 echo 'nameserver 127.0.0.1' >/etc/resolv.conf
 echo 'hosts: files dns' >/etc/nsswitch.conf
 ln -s gcc /usr/bin/cc
-ln -s python3 /usr/bin/python
-printf '%s\n' '#!/usr/bin/python3' 'from appswitch.__main__ import main' 'raise SystemExit(main())' >/usr/bin/appswitch
+ln -s /opt/python/bin/python3 /usr/bin/python
+printf '%s\n' '#!/opt/python/bin/python3' 'from appswitch.__main__ import main' 'raise SystemExit(main())' >/usr/bin/appswitch
 chmod 755 /usr/bin/appswitch
 cd /checkout && bash -e /script </dev/null 2>&1 | cat
 echo "exit status ${PIPESTATUS[0]}"

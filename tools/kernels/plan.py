@@ -11,22 +11,22 @@ MACHINES = {
 PARTS = {
     "traps": """
 appswitch doctor
-python3 -m pytest tests/system/linux/test_epoll_reader.py
-python3 tools/demo.py
-python3 -m pytest tests/system/trap/emulated.py
+python -m pytest tests/system/linux/test_epoll_reader.py
+python tools/demo.py
+python -m pytest tests/system/trap/emulated.py
 """,
     "generator": """
-python3 -m pytest tests/system/kernel/test_kernel_one_host.py
-python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
+python -m pytest tests/system/kernel/test_kernel_one_host.py
+python -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
 """,
     "rings": """
 echo +memory >/sys/fs/cgroup/cgroup.subtree_control
-python3 -m pytest -m security tests/system/rings -k "not released"
-[ ! -e /proc/sys/kernel/io_uring_disabled ] || python3 -m pytest tests/system/rings/emulated.py
+python -m pytest -m security tests/system/rings -k "not released"
+[ ! -e /proc/sys/kernel/io_uring_disabled ] || python -m pytest tests/system/rings/emulated.py
 """,
     "secure": """
 modprobe wireguard
-python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
-python3 -m pytest tests/system/secure/test_secure_tunnel.py tests/system/secure/long_secure_tunnel.py -k "not released"
+python -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
+python -m pytest tests/system/secure/test_secure_tunnel.py tests/system/secure/long_secure_tunnel.py -k "not released"
 """,
 }

@@ -74,7 +74,7 @@ def all_checks() -> list[Check]:
         Check("test-tools"),
         Check("test-other-modes"),
         *map(_settings_check, defaults["SETTINGS"].split()),
-        *map(Check, ("pythons", "test-agents", "test-starter", "test-app-docker")),
+        *map(Check, ("test-agents", "test-starter", "test-app-docker")),
         *map(Check, ("test-compose", "test-kubernetes", "test-nomad")),
         *(
             Check(target, suite, {"ENGINE_SUITES": suite})

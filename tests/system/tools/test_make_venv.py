@@ -63,7 +63,7 @@ def test_the_interpreter_is_the_one_that_is_named(checkout: Path) -> None:
     assert make(checkout, one) == "", "it is there"
     assert f"Making .venv with {other}\n" in make(checkout, other)
     assert used.resolve() == other
-    assert "PYTHON=/bin/false is not Python 3.11 or later." in make(checkout, "/bin/false", status=2)
+    assert "PYTHON=/bin/false is not Python 3.15 or later." in make(checkout, "/bin/false", status=2)
     assert make(checkout, "") == ""
     assert used.resolve() == other, "it is kept"
 
@@ -74,6 +74,34 @@ def test_the_version_of_the_project_comes_before_the_distributions(checkout: Pat
     (folder / "python3.99").symlink_to(one)
     (checkout / ".python-version").write_bytes(b"3.99\r\n")
     make(checkout, "")
+    assert (checkout / ".venv/bin/python").resolve() == one
+
+
+def make_without_python(checkout: Path, target: str) -> subprocess.CompletedProcess[str]:
+    """Run make where every Python is too old, and where installing a Debian package only leaves a file."""
+    script = checkout / "tools/venv.sh"
+    script.write_text(script.read_text().replace("sys.exit(sys.version_info < (3, 15))", "sys.exit(1)"))
+    (checkout / "tools/debian-packages.sh").write_text("#!/bin/sh\ntouch installed\n")
+    environment = {"PATH": f"{checkout.parent}/bin:/usr/bin:/bin"}
+    return subprocess.run(["make", target], cwd=checkout, env=environment, capture_output=True, text=True)
+
+
+@pytest.mark.parametrize("target", ["venv", "demo", "test", "packages"])
+def test_without_python_one_line_says_how_to_get_it(checkout: Path, target: str) -> None:
+    done = make_without_python(checkout, target)
+    advice, _ = done.stderr.splitlines()  # make names the target that has failed
+    assert advice.startswith("AppSwitch needs Python 3.15: install uv ")
+    assert (done.returncode, done.stdout) == (2, "")
+    assert not (checkout / "installed").exists()
+
+
+def test_uv_installs_a_missing_python(checkout: Path) -> None:
+    one, uv = checkout.parent / "one/python3", checkout.parent / "bin/uv"
+    uv.parent.mkdir()
+    uv.write_text(f'#!/bin/sh\nif [ "$2" = install ]; then echo "$*" >uv-did; else test -e uv-did && echo {one}; fi\n')
+    uv.chmod(0o755)
+    assert make_without_python(checkout, "venv").returncode == 0
+    assert (checkout / "uv-did").read_text().endswith(" 3.15\n")
     assert (checkout / ".venv/bin/python").resolve() == one
 
 

@@ -1,4 +1,4 @@
-"""The parts of .ci/run, and what it and `make check-release` do in a clone that lacks the released commits."""
+"""The parts of .ci/run, and what it and `make check-release` do in a clone that lacks the released commit."""
 
 import re
 import shutil
@@ -41,7 +41,7 @@ def test_ci_ends_with_the_tests_that_did_not_run(tmp_path, environment):
 
     lines = run_ci(UPGRADE_TEST + OTHER_TEST)
     assert lines[-3:-1] == ["== NOT RUN", "tests/unit/test_a.py::test_upgrade"]
-    assert "lacks the released commits" in lines[-1]
+    assert "lacks the released commit" in lines[-1]
     assert "== NOT RUN" not in run_ci(OTHER_TEST)
 
 
@@ -66,5 +66,5 @@ def test_the_release_checks_fail_before_any_starts(environment):
     command = ["make", "--assume-old=bpf", "check-release", "CHECKS=unknown", f"VENV_PYTHON={sys.executable}"]
     done = subprocess.run(command, cwd=CHECKOUT, env=environment, capture_output=True, text=True)
     assert done.returncode != 0
-    assert "lacks the released commits" in done.stderr
+    assert "lacks the released commit" in done.stderr
     assert "there is no check" not in done.stderr
