@@ -52,3 +52,12 @@ CAPABILITIES = (
 def number_of_version(version: object) -> int:
     """Return the release number of a switch or host that tells only its version."""
     return NUMBER if version == release.PREVIOUS_VERSION else release.TOO_OLD
+
+
+#: A runner's status has these flags. Without them, a command of 0.9.0 asks the user to restart the application.
+RUNNER_FLAGS = dict.fromkeys(("input", "reconnect", "hostnames", "dialers", "variables"), True)
+
+
+def number_of_runner(status: dict[str, object]) -> int:
+    """Return the release number of a runner whose status tells none. Only 0.9.0's has all the flags."""
+    return NUMBER if RUNNER_FLAGS.keys() <= status.keys() else release.TOO_OLD

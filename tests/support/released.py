@@ -29,6 +29,12 @@ sys.exit(main())
 _OLDER = {
     "__init__.py": '__version__ = "0.8.0"',
     "formats.py": "STATE = 11",
+    "features/apps/runner/clients.py": (
+        "_send_status = CommandConnection.send_status\n"
+        "CommandConnection.send_status = lambda self, status: _send_status(\n"
+        "    self, {key: status[key] for key in status.keys() - {'dialers', 'variables', 'roots_run_dir', 'docker'}}\n"
+        ")"
+    ),
     "model/capabilities.py": "CURRENT = tuple(name for name in CURRENT if name != NO_UNIX_TRANSPORT)",
 }
 

@@ -2,7 +2,6 @@
 
 The runner listens at an abstract Unix address, which the switch can derive. Anybody can send there, so the runner
 accepts only root and its own user. A datagram without a pid says only that a part's listeners may have changed.
-Released runners ignore it.
 """
 
 import os
@@ -10,7 +9,7 @@ import socket
 import struct
 from collections.abc import Iterator
 
-from appswitch.channel.runner_address import RunnerAddress
+from appswitch.channel import runner_address
 
 _CREDENTIALS = struct.Struct("iII")  # struct ucred
 _MAX_SIZE, _MAX_BATCH = 2048, 64
@@ -21,15 +20,9 @@ def _new_socket() -> socket.socket:
     return socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
 
 
-def _new_receiver() -> socket.socket:
-    sock = _new_socket()
-    sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-    return sock
-
-
 def _send(run_dir: str, uid: int, copy_digest: str, data: bytes) -> None:
     with _new_socket() as sock:
-        RunnerAddress.of("notices", run_dir, uid, copy_digest).connect(sock)
+        sock.connect(runner_address.of("notices", run_dir, uid, copy_digest))
         sock.send(data)
 
 
@@ -43,9 +36,12 @@ def send_change(run_dir: str, uid: int, copy_digest: str) -> None:
     _send(run_dir, uid, copy_digest, _CHANGE)
 
 
-def listen(run_dir: str, copy_digest: str) -> list[socket.socket]:
-    """Return the runner's sockets. Raises OSError."""
-    return RunnerAddress.of("notices", run_dir, os.geteuid(), copy_digest).bind(_new_receiver)
+def listen(run_dir: str, copy_digest: str) -> socket.socket:
+    """Return the runner's socket. Raises OSError."""
+    with _new_socket() as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        sock.bind(runner_address.of("notices", run_dir, os.geteuid(), copy_digest))
+        return sock.dup()
 
 
 def receive(sock: socket.socket) -> Iterator[tuple[int, str]]:

@@ -7,7 +7,7 @@ program of that application, and hands the connection to the program.
 import os
 import socket
 
-from appswitch.channel.runner_address import RunnerAddress
+from appswitch.channel import runner_address
 
 _BACKLOG = 16
 
@@ -16,16 +16,16 @@ def _new_socket() -> socket.socket:
     return socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
 
 
-def listen(run_dir: str, copy_digest: str) -> list[socket.socket]:
-    """Return the runner's listeners. Raises OSError."""
-    listeners = RunnerAddress.of("runner", run_dir, os.geteuid(), copy_digest).bind(_new_socket)
-    for listener in listeners:
-        listener.listen(_BACKLOG)
-    return listeners
+def listen(run_dir: str, copy_digest: str) -> socket.socket:
+    """Return the runner's listener. Raises OSError."""
+    with _new_socket() as sock:
+        sock.bind(runner_address.of("runner", run_dir, os.geteuid(), copy_digest))
+        sock.listen(_BACKLOG)
+        return sock.dup()
 
 
 def connect(run_dir: str, uid: int, copy_digest: str) -> socket.socket:
     """Connect without blocking. Any user could listen there, so check the peer. Raises OSError."""
     with _new_socket() as sock:
-        RunnerAddress.of("runner", run_dir, uid, copy_digest).connect(sock)
+        sock.connect(runner_address.of("runner", run_dir, uid, copy_digest))
         return sock.dup()

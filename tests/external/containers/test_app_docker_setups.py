@@ -346,14 +346,14 @@ def test_a_context_chooses_the_engine_and_podman_is_refused(desk):
 
 
 def test_a_released_runner_is_replaced_and_its_switch_serves(desk, appswitch_command, public):
-    released = Versions(appswitch_command, public, "0.8.0").released(ORDINARY)
+    released = Versions(appswitch_command, public).released(ORDINARY)
     fix = both(desk, {"app.toml": WORKER})[1]
     fix.sh(f"appswitch down || true; {released} app up -d")
     assert "stopping fix.shop first" in fix.up("--docker")
     assert fix.inside(f"docker run -d -p 5432:80 {BOX} httpd -f -h /www; until_ok curl -fsS [::1]:5432").endswith(
         "hello"
     )
-    assert "another choice of --docker" in fix.refusal(f"{released} app up -d")
+    fix.sh(f"{released} app up -d")
     fix.sh("appswitch app down --timeout 0; appswitch down")
 
 

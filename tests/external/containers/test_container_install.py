@@ -12,8 +12,6 @@ import pytest
 from appswitch.cli.checks import engines as checks
 from appswitch.features.containers import install
 from appswitch.features.containers.engines.settings import ENGINES, edited
-from support import modes
-from support.released import Versions, use
 from support.switch import Switch
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("runtime")]
@@ -106,18 +104,6 @@ def test_only_root_has_containers(switch: Switch, python: str, tmp_path: Path) -
     container(tmp_path, "install", "docker", "--run-dir", str(switch.run_dir))
     said = subprocess.run([tmp_path / "runtime/appswitch-runc", "create"], capture_output=True, text=True).stderr
     assert ("is not root's" if switch.mode.switch_owner.uid else "does not know this command line") in said
-
-
-@pytest.mark.extended
-@pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
-def test_a_switch_without_containers_is_refused(new_switch, appswitch_command, public: Path, tmp_path: Path) -> None:
-    switch = new_switch()
-    words = ("install", "docker", "--run-dir", str(switch.run_dir))
-    assert container(tmp_path, *words).returncode == 0
-    use(switch, Versions(appswitch_command, public).released)
-    switch.up()
-    assert "does not support containers" in container(tmp_path, *words).stderr
-    assert subprocess.run([tmp_path / "runtime/appswitch-runc", "create", "id"], capture_output=True).returncode == 1
 
 
 @pytest.mark.extended

@@ -80,8 +80,8 @@ def test_a_container_with_another_identity_has_its_own_network(docker: Machine) 
 def test_containers_of_a_released_version_keep_running(
     docker: Machine, appswitch_command: Callable[[Person], Path], public: Path
 ) -> None:
-    old, source = Versions(appswitch_command, public, "0.3.0").released(MYSELF), public / "released-0.3.0"
-    needs.extract(source, "0.3.0", "native/container", "tools/build_runtime.py")
+    old, source = Versions(appswitch_command, public).released(MYSELF), public / "released"
+    needs.extract(source, "native/container", "tools/build_runtime.py")
     subprocess.run([sys.executable, source / "tools/build_runtime.py"], check=True)
     docker.sh("docker ps -aq | xargs -r docker rm -f; appswitch down --force")
     docker.use(docker.folder / "old")
@@ -93,7 +93,7 @@ def test_containers_of_a_released_version_keep_running(
     docker.sh("appswitch up --upgrade")
     assert ask(docker, "app", "127.0.0.1", 81) == ["127.0.0.1"] * 2  # still with the released runtime
     docker.install("docker", "--wait 80")
-    assert exec_namespace(docker, "stays") == namespace(docker, "stays") != namespace(docker, "app")
+    assert exec_namespace(docker, "stays") == namespace(docker, "stays") == namespace(docker, "app")
     docker.sh("docker restart -t 0 restarts")
     docker.wait_service("app", 6)
     assert namespace(docker, "restarts") == namespace(docker, "app")

@@ -381,21 +381,6 @@ def test_one_project_on_two_hosts(docker: Machine, hosts: Hosts) -> None:
         far.sh("appswitch leave --force || appswitch down --force")
 
 
-@pytest.mark.security
-def test_a_released_host_cannot_reach_a_containers_loopback(
-    docker: Machine, hosts: Hosts, appswitch_command: Callable[[Person], Path], public: Path
-) -> None:
-    """It knows no engine namespaces, so the server's host refuses."""
-    old = Versions(appswitch_command, public, "0.2.0").released(MYSELF)
-    with Machine(hosts[1].namespace.enter()) as far:
-        far.sh(
-            f"export APPSWITCH_WITHOUT=core; {old} up --join {docker.sh('appswitch token 2>/dev/null')} --node-name old"
-        )
-        far.wait_service("db.shop", 2)
-        assert len(far.sh(f"{old} run -- {PROBE} ask tcp db.shop 7").split()) == 2
-        assert far.sh(f"{old} run --name db.shop -- {PROBE} ask tcp 127.0.0.1 7") in ("ECONNRESET", "EPIPE", "")
-
-
 @pytest.mark.extended
 def test_networks_survive_a_new_supervisor(docker: Machine) -> None:
     docker.sh("appswitch up --upgrade")
@@ -410,7 +395,7 @@ def test_networks_survive_a_new_supervisor(docker: Machine) -> None:
 def test_policy_holds_at_the_addresses_of_containers_that_a_released_switch_has_started(
     docker: Machine, appswitch_command: Callable[[Person], Path], public: Path, policy: Callable[..., str]
 ) -> None:
-    old = Versions(appswitch_command, public, "0.2.0").released(MYSELF)
+    old = Versions(appswitch_command, public).released(MYSELF)
     docker.sh("docker rm -f $(docker ps -aq); appswitch stop site || true; appswitch down --force")
     docker.use(docker.folder / "old")
     docker.sh(f"APPSWITCH_WITHOUT=core {old} up")

@@ -68,14 +68,13 @@ def test_api_and_metrics_come_back_after_each_death(own: Switch) -> None:
         client.status()
 
 
-def test_an_upgrade_from_the_released_version_enables_api_and_metrics(
+def test_an_upgrade_from_the_released_version_keeps_the_api_and_enables_metrics(
     own: Switch, appswitch_command: Command, public: Path
 ) -> None:
     use(own, Versions(appswitch_command, public).released)
     own.up("--socket-group", str(MYSELF.gid if MYSELF.uid else 64124))
     client = Client(own.run_dir, timeout=DEADLINE)
-    with pytest.raises(ApiError, match="up --upgrade"):
-        client.status()
+    assert client.traffic()["links"] == []
     use(own, appswitch_command)
     own.up("--upgrade")
     assert client.traffic()["links"] == []

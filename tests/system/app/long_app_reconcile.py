@@ -2,8 +2,6 @@
 
 import shutil
 
-import pytest
-
 from support import modes
 from support.released import Versions
 from system.app.workstation import workstation
@@ -11,39 +9,15 @@ from system.app.workstation import workstation
 __all__ = ["workstation"]
 
 
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0", "0.5.0"])
-def test_copies_of_a_released_version_are_found(workstation, appswitch_command, public, version):
-    released = Versions(appswitch_command, public, version).released(modes.ORDINARY)
-    shop = workstation.write(workstation.home / "shop")
-    for words in ("up -d web", "up -d web --as extra"):
-        workstation.run([released, "app", *words.split()], shop, "other-state")
-    moved = workstation.write(shop.rename(workstation.home / "moved"), "store")
-    workstation.app("up -d web", moved, "other-home")
-    assert workstation.apps() == ["extra", "store"]
-    shutil.copytree(moved, shop)
-    assert {row["app"]: row["folder_gone"] for row in workstation.ps("--all")} == {"extra": True, "store": False}
-
-
 def test_a_released_switch_gives_up_its_port_after_a_logout(workstation, appswitch_command, public):
-    released = Versions(appswitch_command, public, "0.4.0").released(modes.ORDINARY)
+    released = Versions(appswitch_command, public).released(modes.ORDINARY)
     one, two = (workstation.write(workstation.home / name, name, lock=name) for name in ("one", "two"))
     for folder in (one, two):
         workstation.run([released, "app", "up", "-d"], folder)
     workstation.log_out()
-    assert f"has no network: run `appswitch app up` in {two}" in workstation.app("up -d", one).stderr
+    assert "restarting two too" in workstation.app("up -d", one).stderr
     workstation.app("up -d", two, "cron")
     assert [workstation.page(name) for name in ("one", "two")] == ["one 1", "two 1"]
-
-
-def test_the_duplicates_of_a_released_version_become_one_copy(workstation, appswitch_command, public):
-    released = Versions(appswitch_command, public, "0.4.0").released(modes.ORDINARY)
-    shop = workstation.home / "shop"
-    for name, shell in (("shop", "login"), ("shop", "cron"), ("store", "login")):
-        workstation.write(shop, name, lock=name + shell)
-        workstation.run([released, "app", "up", "-d", "job"], shop, shell)
-    assert workstation.apps() == ["shop", "shop", "store"]
-    workstation.app("up -d job", shop)
-    assert workstation.apps() == ["store"]
 
 
 def test_up_after_only_the_control_socket_was_removed(workstation):

@@ -84,13 +84,11 @@ class Shop:
         self._deploys_on_b = []
 
     def start(self, old_command=None):
-        """Start release 1. With `old_command`, that runs `a` and `c`, and the file lacks the keys that it rejects."""
+        """Start release 1. With `old_command`, that runs `a` and `c`."""
         a, b, c = (each.switch for each in self.hosts)
         if old_command:
             released.use(a, old_command)
             released.use(c, old_command)
-            for each in self.hosts:
-                each.file = each.file.replace("singleton = true", "")
         a.up("--node-interface", "eth0", "--node-name", "a")
         b.up("--join", a.token(), "--node-name", "b")
         c.up("--join", a.token(), "--node-name", "c", "--gateway", "eth0", "--gateway-allow", "nobody:shop")

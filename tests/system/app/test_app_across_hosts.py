@@ -5,7 +5,6 @@ import re
 import pytest
 
 from appswitch.control.requests import GetPartHosts
-from support import released
 from support.program import wait_until
 from system.app.fixtures import folder_on
 from system.hosts.conftest import hosts
@@ -30,10 +29,8 @@ WORKERS = """
 """
 
 
-def pair(hosts, folder_on, text, command_of_b=None):
+def pair(hosts, folder_on, text):
     lab = hosts(2)
-    if command_of_b:
-        released.use(lab[1], command_of_b)
     lab[0].up("--node-interface", "eth0", "--node-name", "a")
     lab[1].up("--join", lab[0].token(), "--node-name", "b")
     return lab, *(folder_on(host, "shop", text) for host in lab)
@@ -61,18 +58,6 @@ def test_a_server_calls_back_each_worker_and_each_host_runs_its_step(hosts, fold
     assert [row["hostname"] for row in lab[0].cli("inspect", "w-b-2", "-o", "json")["services"]] == ["w-b-2"]
     b.app("down", "worker")
     assert "has none of its parts" in b.app("up", "-d", status=1).stderr
-
-
-@pytest.mark.extended
-def test_the_keys_work_under_a_released_switch(hosts, folder_on, appswitch_command, public):
-    lab, a, b = pair(hosts, folder_on, WORKERS, released.Versions(appswitch_command, public, "0.7.0").released)
-    b.write("app.toml", '[old]\nrun = "SERVE 1234"')
-    b.app("up", "-d", "--only", "old")
-    released.use(lab[1], appswitch_command)
-    b.write("app.toml", WORKERS)
-    assert "cannot expand the hostname of worker" in b.app("up", "-d", "--only", "worker", status=1).stderr
-    b.app("down")
-    assert_each_worker_is_reached(lab, a, b)
 
 
 @pytest.mark.extended

@@ -4,7 +4,6 @@ import os
 
 import pytest
 
-from support import released
 from system.app.fixtures import folder_on, own_host
 
 __all__ = ["folder_on", "own_host"]
@@ -50,15 +49,17 @@ def test_a_new_release_replaces_the_parts_of_the_same_copy(own_host, folder_on, 
 
 
 @pytest.mark.parametrize("file", FILES)
-def test_a_copy_of_a_released_version_is_found(own_host, folder_on, appswitch_command, public, file):
+def test_a_copy_that_is_older_than_the_link_is_found(own_host, folder_on, file):
     shop = site(own_host, folder_on, file[:3].lower(), file)
     units = ("export", "systemd", "--as", "site", "--to", str(shop.path.with_name("units")))
-    released.use(own_host, released.Versions(appswitch_command, public, "0.5.0").released)
+    current = shop.path
+    current.unlink()
+    shop.path = current.with_name("releases") / "one"
     shop.app("up", "-d")
     shop.app(*units)
-    released.use(own_host, appswitch_command)
+    shop.path = current
+    link(shop, "one")
     pid = shop.ps()["web"]["pid"]
-    shop.app("up", "-d")
     link(shop, "two")
     assert shop.ps()["web"]["pid"] == pid
     assert "follows the `current` link from now on" in shop.app("restart").stderr

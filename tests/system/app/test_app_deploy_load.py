@@ -24,7 +24,7 @@ def test_only_a_deploy_of_all_at_once_fails_requests(shop):
 
 
 def test_beside_hosts_of_a_released_version(shop, appswitch_command, public):
-    shop.start(Versions(appswitch_command, public, "0.5.0").released)
+    shop.start(Versions(appswitch_command, public).released)
     with shop.load():
         for number in (2, 3, 4):
             shop.b.install(number, keeps_connections=number == 2)

@@ -1,4 +1,4 @@
-"""Deploys with timeouts, interruptions, other hosts, a sandbox, a released runner and a real job queue."""
+"""Deploys with timeouts, interruptions, other hosts, a sandbox and a real job queue."""
 
 import os
 import signal
@@ -10,7 +10,6 @@ import pytest
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from support.needs import need
 from support.program import wait_until
-from support.released import Versions, use
 from system.app.deploys import API, MIGRATE, MIGRATED_API, progress, rolled, site_on, wait_said
 from system.app.fixtures import own_host, roots_host
 from system.hosts.conftest import hosts
@@ -240,41 +239,6 @@ def test_a_sandboxed_copy_rolls_from_outside_and_inside(site, own_host):
     assert errors == []
     assert shop.answers() == ["1:b", "2:b"]
     assert "a.example" not in own_host.cli("allow", "confined/api")
-
-
-@pytest.mark.extended
-@pytest.mark.not_in("secure", reason="has one host")
-def test_a_released_runner_and_a_released_command_still_work(hosts, site_on, appswitch_command, public):
-    versions = Versions(appswitch_command, public, "0.5.0")
-    [host] = hosts(1)
-    use(host, versions.released)
-    host.up()
-    shop = site_on(host, "shop", MIGRATED_API)
-    shop.app("up", "-d")
-    use(host, versions.today)
-    runner = shop.runner()
-    shop.write("release", "b")
-    shop.write("app.toml", MIGRATED_API + "stop-timeout = 20")
-    shop.write("pause")
-    deploy = shop.start("restart")
-    shop.wait_in_step()
-    assert "migrate is still running" in shop.app("restart", status=1).stderr
-    shop.remove("pause")
-    assert deploy.wait() == 0, deploy
-    assert "replaces all instances at once" in deploy.errors()
-    assert "stop-timeout has no effect" in deploy.errors()
-    assert "only whole parts" in shop.app("restart", "api.1", status=1).stderr
-    assert (shop.runner(), shop.answers(), shop.outdated()) == (runner, ["1:b", "2:b"], [])
-    shop.app("down")
-
-    shop.write("app.toml", API)
-    shop.app("up", "-d")
-    assert progress(shop.app("restart").stderr) == rolled("api.1", "api.2")
-    use(host, versions.released)
-    shop.write("release", "c")
-    shop.app("restart")
-    assert shop.answers() == ["1:c", "2:c"]
-    shop.app("down")
 
 
 @pytest.mark.extended

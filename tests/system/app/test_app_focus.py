@@ -130,22 +130,21 @@ def test_localhost_follows_the_focus(new_laptop):
     assert "fix.shop is not running" in fix.app("focus", status=1).stderr
 
 
-def test_copies_of_a_released_switch_get_the_focus(new_laptop, appswitch_command, public):
+def test_the_focus_and_the_names_of_copies_outlast_an_upgrade(new_laptop, appswitch_command, public):
     laptop = new_laptop(modes.MODES[1])
     host = laptop.host
-    use(host, Versions(appswitch_command, public, "0.3.0").released)
+    use(host, Versions(appswitch_command, public).released)
     first, second = laptop.folder("shop", WEB), laptop.folder("fix", WEB)
     host.up()
     first.app("up", "-d")
     use(host, appswitch_command)
-    assert second.app("up", "-d", "--as", "fix.shop").stdout.split() == ["http://fix.shop.localhost:3000"]
-    assert "--upgrade" in second.app("focus", status=1).stderr
+    assert second.app("up", "-d", "--as", "fix.shop").stdout.split() == ["http://fix-shop.localhost:3000"]
     host.cli("up", "--upgrade")
     assert laptop.get() == "shop"
     first.app("restart")  # its only part: the runner keeps its rank
     assert laptop.get() == "shop"
 
-    # The released form wins a collision, and another project has its own ports.
+    # The full name wins a collision, and another project has its own ports.
     other = laptop.folder("fix-shop", WEB.replace("web:3000", "web:3000 web:4000").replace("= 3000", "= [3000, 4000]"))
     other.app("up", "-d")
     assert (laptop.get("fix-shop.localhost"), laptop.get(), laptop.get(port=4000)) == ("fix-shop", "shop", "fix-shop")

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 
 import pytest
 
-from support import modes, released
+from support import modes
 from support.hosts import Hosts
 from support.policies import apply, rule
 from support.program import wait_until
@@ -238,26 +238,6 @@ def test_the_machines_database_does_not_pass_a_parts_health_check(folder_on, roo
     (slow.path / "gate").touch()
     assert up.wait() == 0
     assert "warning" not in up.errors()
-
-
-@pytest.mark.extended
-def test_a_released_switch_refuses_them_and_its_upgrade_keeps_bound_ports(appswitch_command, public, machine, python):
-    versions = released.Versions(appswitch_command, public, "0.3.0")
-    with closing(Hosts(1, versions.released, mode=modes.MODES[0])) as lab:
-        host = lab[0]
-        host.up("--metrics", "127.0.0.1:9100")
-        machine(host, 5432)
-        machine(host, 6379)
-        with closing(Folder(host, python, "old", '[db]\nrun = "SERVE 5432"\n[web]\nrun = "SERVE 80"\n')) as old:
-            old.app("up", "-d")
-            released.use(host, versions.today)
-            assert "does not support host ports" in old.app("up", "--host-ports", "all", status=1).stderr
-            assert "not support --host-port" in host.check(["true"], options=["--host-port=1"], status=125).stderr
-            assert "host ports" not in old.app("up", "-d").stderr
-            host.control("up", "--upgrade", status=0)
-            old.app("down", "db")
-            answers = ask(host, python, "5432", "9100", "6379", name="old", options=["--host-port", "all"])
-            assert answers == [REFUSED, REFUSED, "machine"]
 
 
 def test_a_listener_of_the_kernel_generator_is_not_the_machines(folder_on, roots_host, python):

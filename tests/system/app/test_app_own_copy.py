@@ -6,7 +6,6 @@ from pathlib import Path
 
 import pytest
 
-from support import modes, released
 from support.program import wait_until
 from system.app.fixtures import folder_on, own_host, roots_host
 from system.app.folders import confine, inside
@@ -135,15 +134,3 @@ def test_a_shell_finds_its_copy_under_a_named_switch(workstation):
     before = workstation.parts()
     workstation.app(f"run {named} -- {workstation.command} app restart job", shop)
     assert [old == new for old, new in zip(before, workstation.parts(), strict=True)] == [False, True]
-
-
-@pytest.mark.extended
-def test_a_released_runner_is_asked_only_what_it_can_do(workstation, appswitch_command, public):
-    old = released.Versions(appswitch_command, public, "0.7.0").released(modes.ORDINARY)
-    shop = workstation.write(workstation.home / "shop")
-    workstation.run([old, "app", "up", "-d"], shop)
-    before = workstation.parts()
-    nested = f"run -- env -C / {workstation.command} app"
-    assert "an older version has started shop" in workstation.app(f"{nested} restart", shop, status=1).stderr
-    assert "ready" in workstation.app(f"{nested} ps", shop).stdout
-    assert workstation.parts() == before

@@ -249,7 +249,7 @@ def test_a_confined_copy_answers_for_localhost_only_with_the_focus(new_laptop):
 def test_copies_of_a_released_version_are_kept_apart_without_a_restart(new_laptop, appswitch_command, public):
     laptop = new_laptop(modes.MODES[1])
     host = laptop.host
-    use(host, Versions(appswitch_command, public, "0.7.0").released)
+    use(host, Versions(appswitch_command, public).released)
     host.up()
     shop, mine = laptop.folder("shop", SHOP), laptop.folder("mine", SHOP)
     shop.app("up", "-d")
@@ -261,7 +261,6 @@ def test_copies_of_a_released_version_are_kept_apart_without_a_restart(new_lapto
 
     before = pids()
     shop.app("up", "-d")
-    assert ask(laptop, origin("mine")) == "shop"  # the released switch reads only the host
     host.cli("up", "--upgrade")
     assert ask(laptop, origin("mine")) == "mine"
     wait_until(lambda: notices(mine), lambda: "the notice of the released runner")

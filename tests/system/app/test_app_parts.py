@@ -185,10 +185,9 @@ def test_health_checks_pass_strict_and_send_a_valid_host(pair, actor_on):
 
 
 @pytest.mark.extended
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_commands_take_a_part_on_all_hosts_also_older_ones(hosts, actor_on, appswitch_command, public):
     new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, "0.2.0").released)
+    use(old, Versions(appswitch_command, public).released)
     lab.up()
     for actor in [actor_on(host, "shop", tags=tags_of(label)) for host in lab for label in ("shop/api", "shop/db")]:
         actor("0")

@@ -1,14 +1,9 @@
 """A host or user that the policy's owners refuse cannot take a singleton, on any path."""
 
-from contextlib import closing
-
 import pytest
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AssignSingletons, CheckPartClaims, GetPartHosts
-from appswitch.model.apps.singletons import ASSIGNMENTS_RECORD
-from appswitch.table.store import Table
-from support import released
 from support.policies import apply, owner
 from support.program import wait_until
 from system.app.fixtures import folder_on
@@ -55,7 +50,7 @@ def test_force_is_refused_before_it_changes_anything(hosts, folder_on):
         assert holder(lab[1]) == "a", claim
     assert "may not claim the name 'shop'" in b.app(*export, status=1).stderr
     assert not units.exists()
-    with pytest.raises(SwitchError, match="may not claim the name 'shop'"):  # a command up to 0.8.0 sends only this
+    with pytest.raises(SwitchError, match="may not claim the name 'shop'"):  # the switch checks this request too
         lab[1].request(AssignSingletons(labels=["shop/db"]))
     assert holder(lab[1]) == "a"
 
@@ -81,23 +76,3 @@ def test_the_user_of_exported_units_counts(hosts, folder_on):
     assert holder(lab[1]) == "a"
     b.app(*export, "--user", "nobody")
     wait_until(lambda: holder(lab[0]) == "b", lambda: "the move")
-
-
-def test_the_claim_of_a_released_host_is_ignored(hosts, folder_on, appswitch_command, public):
-    lab = hosts(2)
-    released.use(lab[1], released.Versions(appswitch_command, public, "0.8.0").released)
-    a, b = started_on_a(lab, folder_on)
-    apply(lab[0], ONLY_A)
-    b.app("up", "-d", *FORCE, status=1)
-
-    def has_heard_claim():
-        with closing(Table(str(lab[0].run_dir / "table"))) as table:
-            return any(row[2] == "b" for row in table.records.get(ASSIGNMENTS_RECORD, "", "b")[1])
-
-    wait_until(has_heard_claim, lambda: "the claim of b")
-    assert holder(lab[0]) is None
-    a.app("restart")
-
-    released.use(lab[1], appswitch_command)
-    lab[1].up("--upgrade")
-    wait_until(lambda: holder(lab[1]) == "a", lambda: "b to give its claim up")

@@ -158,7 +158,7 @@ def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folde
 @pytest.mark.not_in("user", reason="asks the switch about root's own applications")
 def test_beside_and_after_a_released_version(hosts, folder_on, appswitch_command, public):
     lab = hosts(2)
-    released.use(lab[1], released.Versions(appswitch_command, public, "0.5.0").released)
+    released.use(lab[1], released.Versions(appswitch_command, public).released)
     lab[0].up("--node-interface", "eth0", "--node-name", "a")
     lab[1].up("--join", lab[0].token(), "--node-name", "b")
     a, b = (folder_on(host, "shop", SHOP.replace("singleton = true", "")) for host in lab)

@@ -242,18 +242,15 @@ def test_a_refused_port_of_the_machine_is_explained(desktop):
 
 
 @pytest.mark.extended
-def test_a_released_runner_is_refused_and_a_released_switch_works(desktop, appswitch_command, public):
+def test_a_released_runner_has_a_window_before_and_after_the_upgrade(desktop, appswitch_command, public):
     shop, host = desktop.copy("shop"), desktop.host
     host.control("down", status=0)
-    released.use(host, released.Versions(appswitch_command, public, "0.8.0").released)
+    released.use(host, released.Versions(appswitch_command, public).released)
     try:
         host.up("--workers", "1")
         shop.app("up", "-d")
     finally:
         released.use(host, appswitch_command)
-    assert "an older version has started shop" in shop.app("browse", "--proxy-only", status=1).stderr
-    shop.app("down")
-    shop.app("up", "-d")
     _, port = desktop.proxy(shop)
     assert desktop.get(port, PAGE) == "shop"
     host.control("up", "--upgrade", status=0)

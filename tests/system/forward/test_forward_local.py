@@ -10,7 +10,6 @@ import pytest
 from appswitch.features.forward.client_owners import ClientOwners
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack
-from support import released
 from support.modes import MODES, MYSELF, ORDINARY
 from support.program import DEADLINE, wait_until
 from system.forward.machine import check_tcp_behaviour, connect, greeting, listen
@@ -149,17 +148,3 @@ def test_the_user_of_a_client_that_closed_in_the_queue_is_remembered_and_never_g
         wait_until(lambda: owner_after_close() or not sock_diag.keeps_uid_after_close(), lambda: "a remembered user")
         listener.shutdown(socket.SHUT_RDWR)
         owners.thread.join()
-
-
-@pytest.mark.slow
-@pytest.mark.security
-def test_a_released_switch_is_refused_until_its_upgrade(hosts, forward, appswitch_command, public):
-    [host] = hosts(1, mode=MODES[1])
-    released.use(host, released.Versions(appswitch_command, public, "0.6.0").released)
-    host.up()
-    released.use(host, appswitch_command)
-    assert "does not support `appswitch forward`" in forward(host, "7000:localhost:7001", fails=True).errors()
-    host.cli("up", "--upgrade")
-    forward(host, "7000:localhost:7001")
-    with listen(host.namespace, "127.0.0.1", 7001) as listener, connect(host, 7000):
-        listener.accept()[0].close()

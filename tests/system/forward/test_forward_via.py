@@ -6,7 +6,6 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from support import released
 from support.modes import MODES, MYSELF, ORDINARY
 from support.program import wait_until
 from support.sshd import SshServer
@@ -94,7 +93,7 @@ def test_a_new_login_does_not_wait_for_an_application_that_is_down(internet, ssh
 
 
 @pytest.mark.extended
-def test_failures_on_the_other_host_are_explained(internet, ssh, forward, actor_on, appswitch_command, public):
+def test_failures_on_the_other_host_are_explained(internet, ssh, forward, actor_on):
     staging, laptop = internet
 
     def error(*words, host=laptop):
@@ -105,11 +104,11 @@ def test_failures_on_the_other_host_are_explained(internet, ssh, forward, actor_
     assert "guarded:7000 is denied" in error("guarded:7000")
     assert "is this forwarder itself" in error("--name=loop", "loop:7000", host=staging)
     assert "ssh cannot log in" in forward(laptop, "db:7000", "--via=stranger@staging", ssh=ssh, fails=True).errors()
-    old_command = released.Versions(appswitch_command, public, "0.6.0").released(ORDINARY)
     saved = ssh.command.rename(ssh.folder / "saved")
     try:
         assert "AppSwitch is not installed on staging" in error("db:7000")
-        ssh.command.symlink_to(old_command)
+        ssh.command.write_text("#!/bin/sh\nexit 2\n")  # as for an unknown command
+        ssh.command.chmod(0o755)
         assert "AppSwitch on staging is too old" in error("db:7000")
     finally:
         saved.rename(ssh.command)

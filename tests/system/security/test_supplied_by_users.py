@@ -1,6 +1,5 @@
 """Root lends its privileges to no socket, connection, file, link or process that a user has supplied."""
 
-import json
 import os
 import pty
 import shutil
@@ -13,10 +12,8 @@ from pathlib import Path
 import pytest
 
 from appswitch.control import paths
-from appswitch.features.containers.engines import pod_files, saved_labels
-from appswitch.features.containers.engines.facts import Facts
-from appswitch.features.containers.runtime import earlier_starts, operations
-from appswitch.features.containers.runtime.options import decide
+from appswitch.features.containers.engines import pod_files
+from appswitch.features.containers.runtime import operations
 from appswitch.features.containers.supervisor.name_watch import NameWatch
 from appswitch.features.kernel.launch import network_files
 from appswitch.linux.isolation import untrusted
@@ -208,32 +205,16 @@ def test_a_containers_files_of_etc_are_neither_anothers_nor_endless(closed_link,
 
 
 @pytest.mark.parametrize(
-    ("person", "wrapper", "author", "is_saved"),
-    [
-        (MYSELF, [], MYSELF, True),
-        (MYSELF, [], ORDINARY, False),
-        (ORDINARY, [], MYSELF, False),
-        (MYSELF, ["unshare", "--pid", "--fork"], MYSELF, False),
-    ],
-    ids=["shim", "users-folder", "user", "container"],
+    ("person", "wrapper"),
+    [(MYSELF, []), (ORDINARY, []), (MYSELF, ["unshare", "--pid", "--fork"])],
+    ids=["root", "user", "container"],
 )
-def test_a_process_that_reuses_a_containers_pid_names_no_folder_to_write(tmp_path, person, wrapper, author, is_saved):
-    facts = Facts("web", labels={"a": "b"}, image_labels={}, engine="docker", folder=str(tmp_path))
-    notes = tmp_path / operations.NOTES_FILE
-    notes.write_text(json.dumps(operations.BundleNotes(decide(Facts("web")), 3, "", facts=facts).document()))
-    author.give(notes)
-    with child_of_shell(person, *wrapper, cwd=tmp_path) as pid:
-        earlier_starts.save_image_labels([pid])
-    assert (saved_labels.load(tmp_path) is not None) == is_saved
-
-
-@pytest.mark.parametrize("person", [MYSELF, ORDINARY], ids=["root", "user"])
-def test_a_process_that_reuses_a_containers_pid_supplies_no_names(tmp_path, caplog, person):
+def test_a_process_that_reuses_a_containers_pid_supplies_no_names(tmp_path, caplog, person, wrapper):
     watch = NameWatch(SupervisorLoop(), print)
-    with child_of_shell(person) as pid:
+    with child_of_shell(person, *wrapper) as pid:
         watch.names(1, pid, str(tmp_path))
         watch.forget(1)
-    assert ("not one of the host's root" in caplog.text) == (person is ORDINARY)
+    assert ("not one of the host's root" in caplog.text) == (person is ORDINARY or bool(wrapper))
 
 
 @pytest.mark.parametrize(

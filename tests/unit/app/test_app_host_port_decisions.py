@@ -93,8 +93,7 @@ def test_a_copy_keeps_only_its_own_bound_ports(tmp_path, monkeypatch):
 def test_a_runner_ignores_notices_of_other_users(tmp_path):
     if os.geteuid() != 0:
         pytest.skip("sending as another user needs root")
-    sock, sender = notices.listen(str(tmp_path), "a")
-    with sock, sender:
+    with notices.listen(str(tmp_path), "a") as sock, notices._new_socket() as sender:
         forged = [(1, 2, notices._CREDENTIALS.pack(os.getpid(), 1234, 1234))]  # SOL_SOCKET, SCM_CREDENTIALS
         sender.sendmsg([b"7 forged"], forged, 0, sock.getsockname())
         notices.send(str(tmp_path), 0, "a", 7, "refused")

@@ -1,7 +1,6 @@
-"""A switch finds the sockets of an application's runner, also after a restart and across versions."""
+"""A switch finds the sockets of an application's runner, also after a restart."""
 
 import os
-import socket
 from contextlib import ExitStack
 
 import pytest
@@ -20,22 +19,17 @@ def run_dir(tmp_path):
 @pytest.fixture
 def keep():
     with ExitStack() as stack:
-        yield lambda sockets: list(map(stack.enter_context, sockets))
-
-
-def released_address(run_dir):
-    folder = os.stat(run_dir)
-    return f"\0appswitch-runner/{folder.st_dev}/{folder.st_ino}/{UID}/copy"
+        yield stack.enter_context
 
 
 def test_a_new_run_directory_at_the_same_place_leads_to_the_same_runner(run_dir, keep):
     keep(runner_socket.listen(run_dir, "copy"))
-    receivers = keep(notices.listen(run_dir, "copy"))
+    receiver = keep(notices.listen(run_dir, "copy"))
     os.rename(run_dir, f"{run_dir}.old")  # so that the new one cannot get its inode
     os.mkdir(run_dir)
     runner_socket.connect(run_dir, UID, "copy").close()
     notices.send(run_dir, UID, "copy", 7, "refused")
-    assert [notice for sock in receivers for notice in notices.receive(sock)] == [(7, "refused")]
+    assert list(notices.receive(receiver)) == [(7, "refused")]
 
 
 def test_another_switch_in_the_same_folder_does_not_reach_it(run_dir, keep):
@@ -43,17 +37,3 @@ def test_another_switch_in_the_same_folder_does_not_reach_it(run_dir, keep):
     os.mkdir(f"{run_dir}2")
     with pytest.raises(ConnectionRefusedError):
         runner_socket.connect(f"{run_dir}2", UID, "copy")
-
-
-def test_a_released_switch_reaches_the_runner(run_dir, keep):
-    keep(runner_socket.listen(run_dir, "copy"))
-    with socket.socket(socket.AF_UNIX) as sock:
-        assert sock.connect_ex(released_address(run_dir)) == 0
-
-
-def test_the_switch_reaches_a_released_runner(run_dir):
-    with (
-        socket.create_server(released_address(run_dir), family=socket.AF_UNIX) as listener,
-        runner_socket.connect(run_dir, UID, "copy") as sock,
-    ):
-        assert sock.getpeername() == listener.getsockname()

@@ -59,30 +59,9 @@ def test_a_pod_keeps_its_cause_while_the_agent_is_away() -> None:
     assert seen == [detours.OTHER_POLICY, detours.OTHER_POLICY, ""]
 
 
-def test_records_and_containers_of_released_versions_have_no_detour() -> None:
+def test_a_record_keeps_its_detour() -> None:
     record = box(1, detour=detours.FIREWALL, open_to_members=True)
     assert EngineNamespace.from_record("", record.value()) == record
-    assert EngineNamespace.from_record("", record.value()[:11]) == box(1)
-    released = [
-        "id",
-        "",
-        "",
-        None,
-        [],
-        1,
-        [],
-        True,
-        False,
-        engine_tags.ISOLATED,
-        True,
-        True,
-        "",
-        False,
-        "",
-        False,
-        None,
-    ]
-    assert namespace_changes.detour([Container.from_document(released)]) == detours.NET_ADMIN
 
 
 def outside(address: str, *, plain: bool = True, egress: str = "allow", detour: str = "", protocol: int = TCP, **facts):

@@ -158,11 +158,10 @@ def test_only_the_clients_own_copies_count():
     assert route(state, "shop", uid=0) is None
 
 
-def test_copies_of_released_versions_are_related_by_their_names_or_by_the_pages_port():
+def test_copies_of_unknown_applications_are_related_by_their_names_or_by_the_pages_port():
     copies = copy("shop", 9000), copy("fix.shop"), copy("blog", 8000, 4000), copy("mine")
-    document = state_of(*copies, shop=["old.shop"]).document()
-    del document["applications"]
-    state = FocusState.from_document(document)
+    state = state_of(*copies, shop=["old.shop"])
+    state.applications = {uid: {"old.shop": ""} for uid in state.applications}
     assert [route(state, host) for host in ("fix-shop", "old-shop")] == [("fix.shop", "up"), ("old.shop", "down")]
     assert (route(state, "mine"), route(state, "mine", 4000)) == (None, ("mine", "up"))
 

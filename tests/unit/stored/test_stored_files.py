@@ -36,6 +36,7 @@ from appswitch.linux.folder_id import FolderId
 from appswitch.linux.process import procfs
 from appswitch.model.apps.singletons import Assignment
 from appswitch.model.options import host_ports, profile
+from appswitch.model.secure import tunnel
 from appswitch.router import membership
 from appswitch.switch import unserved_programs
 from appswitch.switch.policy import history
@@ -151,7 +152,9 @@ def test_policies(stored: Stored) -> None:
 
 @opens("trust.json")
 def test_a_secure_cluster(stored: Stored) -> None:
-    assert check_membership(stored, "secure").secure
+    saved = check_membership(stored, "secure")
+    assert saved.secure
+    assert tunnel.default_ports(saved.label) == (tunnel.OWN_PORTS if stored.since("0.4.0") else tunnel.ALL_PORTS)
     admin, member = stored.credentials("secure"), stored.credentials("member")
     assert (admin.host.name, member.host.name) == ("first", "second")
     assert admin.admin is not None

@@ -171,7 +171,7 @@ def _search_path() -> str:
 
 
 def _runtime_files(values: Values, folder: Path, runc: str, naming: install.Naming) -> dict[Path, bytes]:
-    """Return the runtime's file contents by path. Raises SwitchError if the switch is too old."""
+    """Return the runtime's file contents by path. Raises SwitchError or Refusal."""
     wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid=0)
     paths.check_path(run_dir)

@@ -37,6 +37,6 @@ def _own_cookie() -> int:
 
 
 def _is_unconfined(run_dir: RunDir, cookie: int) -> bool:
-    with suppress(SwitchError):  # the switch is down, or too old to know the request
+    with suppress(SwitchError):  # the switch is down
         return client.request(run_dir, CheckNamespace(cookie=cookie))["result"] is True
     return False

@@ -66,5 +66,5 @@ def _unrecorded_status(program: ObservedProgram, application: str) -> InstanceSt
     key = "/".join([*reversed(subdomains), part])
     state = status.ORPHANED if program.managed else status.RUNNING
     detail = _ORPHANED_DETAIL if program.managed else "by systemd or app exec"
-    urls = [program.corrected_url(localhost_url(host, port)) for port in program.opens or ()]
+    urls = [program.corrected_url(localhost_url(host, port)) for port in program.opens]
     return InstanceStatus(key, key, f"{host}/{part}", (), state, detail, program.pid, urls=urls)

@@ -1,7 +1,7 @@
 """Finds a user's copies, whichever shell has started them, and tells what has become of their folders and switches.
 
 A copy's directory (`state.py`) is in the state home of the shell that started it. Other shells find it through the
-recorded state homes, and through its runner, whose standard error is a file in that directory in all releases.
+recorded state homes, and through its runner, whose standard error is a file in that directory.
 """
 
 import os
@@ -9,11 +9,11 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.control import client, paths, state_homes
+from appswitch.control import client, state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ListPrograms
-from appswitch.features.apps import plan, readiness, reconcile, state
+from appswitch.features.apps import plan, readiness, reconcile, session, state
 from appswitch.features.apps.file import loader, releases, start_command
 from appswitch.features.apps.reconcile import Existing, Origin
 from appswitch.features.apps.state import CopyRecord, StateDir
@@ -37,7 +37,7 @@ def copies(environ: Mapping[str, str], run_dirs: Sequence[RunDir], *, other_defa
     """
     runners = _runners()
     if other_defaults:
-        run_dirs = [*run_dirs, *filter(None, (_default_switch(pid, path) for path, pid in runners.items()))]
+        run_dirs = [*run_dirs, *filter(None, map(_default_switch, runners))]
     found: dict[Path, Copy] = {}
     for home in _homes(environ, run_dirs, runners):
         for run_dir in run_dirs:
@@ -49,7 +49,7 @@ def copies(environ: Mapping[str, str], run_dirs: Sequence[RunDir], *, other_defa
 def of_file(candidates: Sequence[Copy], file: Path, name: str | None = None) -> list[Copy]:
     """Return those of the copies that run this file, under any name, and even if it was moved or renamed.
 
-    The `name` that the command means, if it is known, helps to recognize a copy of an earlier release.
+    The `name` that the command means, if it is known, helps to recognize a copy of another release folder.
     """
     origin = origin_for(file)
     return [each for each in candidates if reconcile.runs_file(describe(*each, file, name), str(file), origin)]
@@ -77,7 +77,7 @@ def _are_alternatives(one: Path, other: Path) -> bool:
 
 
 def _is_pinned_release(record: CopyRecord, origin: Origin, file: Path, name: str | None) -> bool:
-    """Return whether a copy has the real path of one of the file's releases, as all copies up to 0.5.0 have."""
+    """Return whether a copy has the real path of one of the file's releases, as if it is older than the link."""
     if (release := releases.release_of(Path(record.file).parent, file.parent)) is None:
         return False
     return record.name == name or (origin.has_default_name and release.parent.name == releases.RELEASES_FOLDER)
@@ -112,12 +112,12 @@ def origin_for(file: Path) -> Origin:
 
 
 def origin_of(copy: StateDir, record: CopyRecord) -> Origin:
-    """Return how a copy was started. Versions up to 0.4.0 do not store that, so their processes are inspected."""
-    if (origin := state.read_origin(copy.path)) is not None:
-        return origin._replace(run_dir=copy.run_dir.path)
-    if record.ended or (pid := _runners().get(copy.path)) is None:
-        return Origin(copy.run_dir.path)
-    return Origin(copy.run_dir.path, _folder_of_parts(record), has_default_name=not _has_option(pid, "--as"))
+    """Return how a copy was started. If that is not stored, only its switch is known."""
+    if (origin := state.read_origin(copy.path)) is None and not record.ended:
+        with suppress(SwitchError):
+            session.current_status(copy, record)  # a runner that is asked restores the file, if the logs were deleted
+        origin = state.read_origin(copy.path)
+    return origin._replace(run_dir=copy.run_dir.path) if origin else Origin(copy.run_dir.path)
 
 
 def is_folder_gone(record: CopyRecord, origin: Origin) -> bool:
@@ -143,50 +143,22 @@ def is_cut_off(copy: StateDir, record: CopyRecord) -> bool:
     return bool(registered) and not registered & known
 
 
-def _homes(environ: Mapping[str, str], run_dirs: Sequence[RunDir], runners: Mapping[Path, int]) -> list[str]:
+def _homes(environ: Mapping[str, str], run_dirs: Sequence[RunDir], runners: Sequence[Path]) -> list[str]:
     return list(dict.fromkeys([*state_homes.known(environ, run_dirs), *map(state.home_of, runners)]))
 
 
-def _runners() -> dict[Path, int]:
-    """Map the directory of each copy that has a runner to the runner's pid."""
-    found = {}
+def _runners() -> list[Path]:
+    """Return the directory of each copy that has a runner."""
+    found = []
     for pid in own_processes.find([app_tags.RUNNER]):
         with suppress(OSError):
             log = Path(os.readlink(f"/proc/{pid}/fd/2"))
             if state.is_runner_log(log) and os.path.samefile(log, f"/proc/{pid}/fd/2"):
-                found[log.parent] = pid
+                found.append(log.parent)
     return found
 
 
-def _default_switch(pid: int, path: Path) -> RunDir | None:
-    """Return the run directory of the runner whose copy has the directory `path`, unless the user has named it."""
-    if (origin := state.read_origin(path)) is not None:
-        return RunDir(origin.run_dir) if origin.has_default_switch else None
-    with suppress(OSError):  # a runner is a fork of the command, and so has its environment
-        environ = dict(entry.partition("=")[::2] for entry in procfs.environment(pid))
-        is_named = environ.get(paths.RUN_DIR_VARIABLE) or _has_option(pid, "--run-dir")
-        if not is_named and os.path.isabs(runtime_dir := environ.get("XDG_RUNTIME_DIR", "")):
-            return RunDir(f"{runtime_dir}/appswitch")
-    return None
-
-
-def _has_option(pid: int, option: str) -> bool:
-    """Return whether the command that has started a runner had this option."""
-    words = procfs.command(pid)
-    return any(word.partition("=")[0] == option for word in words[: words.index("--") if "--" in words else None])
-
-
-def _folder_of_parts(record: CopyRecord) -> FolderId | None:
-    """Return the identity of the folder in which a copy was started, judging by the current folders of its parts."""
-    file = Path(record.file)
-    moved = None
-    for pid in (row.pid for row in record.parts if row.pid and "/" not in row.key):  # included ones run elsewhere
-        with suppress(OSError):
-            current = Path(os.readlink(f"/proc/{pid}/cwd").removesuffix(procfs.DELETED))
-            places = [current, *current.parents]
-            if file.parent in places:  # this also works if it was removed
-                return folder_id.of(f"/proc/{pid}/cwd" + "/.." * places.index(file.parent))
-            has_left = not file.parent.exists() or f"PWD={file.parent}" in procfs.environment(pid)
-            if has_left and os.stat(f"/proc/{pid}/cwd").st_nlink:
-                moved = next((folder_id.of(place) for place in places if os.path.lexists(place / file.name)), moved)
-    return moved
+def _default_switch(path: Path) -> RunDir | None:
+    """Return the run directory of the copy with the directory `path`, unless the user has named it."""
+    origin = state.read_origin(path)
+    return RunDir(origin.run_dir) if origin and origin.has_default_switch else None

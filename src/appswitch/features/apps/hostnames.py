@@ -20,10 +20,6 @@ def check(hostname: str) -> str:
     return hostname
 
 
-def has_variables(hostname: str) -> bool:
-    return INSTANCE in hostname or HOST in hostname
-
-
 def host_label(host: str) -> str:
     """Return a host's name as one label of a DNS name, which is the value of APPSWITCH_HOST."""
     return re.sub(r"[^a-z0-9]+", "-", host.lower()).strip("-") or _digest(host)

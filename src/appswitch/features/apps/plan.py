@@ -55,7 +55,7 @@ class Part(NamedTuple):
     opens: list[int]  # the host's ports that are opened for it
     opens_any: bool  # every port that it listens on is opened too
     is_needed: bool  # another part depends on it
-    # A runner up to 0.5.0 takes none of the following fields, so they have defaults and are sent by name.
+    # The following fields are sent by name, so that the previous release's runner can ignore a new one.
     stop_timeout: float | None = None  # seconds from its stop signal to SIGKILL, if the file sets them
     is_scalable: bool = False  # its file has `instances`, so it may run on several hosts
     is_per_host: bool = False  # it is a step that counts as finished only on the host where it has run
@@ -148,7 +148,7 @@ class Plan(NamedTuple):
     application: str = ""  # the name that all its copies share, such as `shop`; the runner does not get it
     command: Sequence[str] = ()  # the words of `app up -- CMD`, if the copy has no file; the runner does not get them
     asks_for_docker: bool = False  # its file has `docker = true`; the runner does not get that either
-    docker: DockerSettings | None = None  # is sent apart from the other fields, which released runners take
+    docker: DockerSettings | None = None  # is sent apart from the other fields
 
     @classmethod
     def from_json(cls, fields: Sequence[Any], named: Mapping[str, Mapping[str, Any]] | None = None) -> Plan:
@@ -161,7 +161,7 @@ class Plan(NamedTuple):
         return cls(name, file, parts, env, options, sandbox)
 
     def to_json(self) -> Sequence[object]:
-        """Return the fields that released runners take. One up to 0.4.0 takes none for the sandbox."""
+        """Return the fields that a runner takes by position."""
         parts = {key: part[: -len(Part._field_defaults)] for key, part in self.parts.items()}
         return [self.name, self.file, parts, self.env, self.options, *([self.sandbox] if self.sandbox else [])]
 

@@ -37,15 +37,14 @@ class ObservedProgram(NamedTuple):
     health: str | None
     health_reason: str | None
     denial: str | None = None  # says which of its claims the policy reserves for others
-    # Older switches send none of these.
     link_host: str | None = None
-    localhost: tuple[int, ...] | None = None  # the ports of the host that lead to it without a URL's name
-    port_warnings: tuple[str, ...] | None = None  # about its ports of `expose` that do not lead to it
-    opens: tuple[int, ...] | None = None  # the host's ports that are opened for it
-    published: tuple[str, ...] | None = None  # each ADDRESS:PORT of the host that `expose` leads to it
+    localhost: tuple[int, ...] = ()  # the ports of the host that lead to it without a URL's name
+    port_warnings: tuple[str, ...] = ()  # about its ports of `expose` that do not lead to it
+    opens: tuple[int, ...] = ()  # the host's ports that are opened for it
+    published: tuple[str, ...] = ()  # each ADDRESS:PORT of the host that `expose` leads to it
 
     def corrected_url(self, url: str) -> str:
-        """Correct one of its URLs: it has the full name if another program has the label, or the switch is older."""
+        """Correct one of its URLs: it has the full name if another program has the label."""
         return with_host(url, self.link_host or f"{self.name}{SUFFIX}")
 
 
@@ -104,14 +103,14 @@ def observe(run_dir: RunDir, copy_digest: str, names: Iterable[str] = ()) -> Obs
         tuple(reply["stopped"]),
         focus.get("focused", False),
         tuple((port, why) for port, why in focus.get("taken", ())),
-        host=reply.get("host"),
-        parts=tuple((label, host) for label, host in reply.get("parts", ())),
+        host=reply["host"],
+        parts=tuple((label, host) for label, host in reply["parts"]),
     )
 
 
 def _program(row: Mapping[str, Any]) -> ObservedProgram:
     """Convert a row of the switch's reply. Its lists become tuples, because programs are used as keys."""
-    values: list[Any] = [row.get(field) for field in ObservedProgram._fields]
+    values: list[Any] = [row[field] for field in ObservedProgram._fields]
     return ObservedProgram._make(tuple(value) if isinstance(value, list) else value for value in values)
 
 

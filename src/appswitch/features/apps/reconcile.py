@@ -26,7 +26,7 @@ class Origin(NamedTuple):
     has_default_file: bool = False  # its file is the one that the folder has without --file
     is_sandboxed: bool = False
     repository: str = ""  # the path under which its host ports are remembered
-    application: str = ""  # the name that it shares with the application's other copies; missing up to 0.8.0
+    application: str = ""  # the name that it shares with the application's other copies, if that is known
 
 
 class Wanted(NamedTuple):

@@ -1,7 +1,7 @@
 """Finds the instances of an application's parts on the other hosts of the cluster.
 
 The service table has their listeners and the labels of the running parts. Only their own hosts know the rest, such as
-the health of a part that does not listen. Hosts up to 0.5.0 publish only listeners, and can only list their programs.
+the health of a part that does not listen.
 
 An instance on another host is `ready` if it passes its health check, or listens if it has none, and `running` if it
 neither listens nor reports a health check. It is `starting`, `unhealthy`, `draining` or `stopping` if its health keeps
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import AskHosts, ControlRequest, GetApp, GetPartHosts, ListMembers, ListPrograms
+from appswitch.control.requests import AskHosts, GetApp, GetPartHosts, ListMembers
 from appswitch.features.apps import readiness, status
 from appswitch.features.apps.file.document import ONCE
 from appswitch.features.apps.plan import Plan
@@ -79,10 +79,8 @@ def find(run_dir: RunDir, plan: Plan, *, ask_hosts: bool = True) -> ClusterParts
 
 def remembered(run_dir: RunDir, plan: Plan, *, forget: bool = False) -> Remembered:
     """Return what the switch remembers. With `forget`, it then no longer knows that it has seen the application."""
-    with suppress(client.Unsupported):  # a switch up to 0.5.0 remembers nothing
-        result = client.request(run_dir, GetPartHosts(names=plan.hosts, forget=forget))["result"]
-        return Remembered(result["seen"], result["singletons"])
-    return Remembered()
+    result = client.request(run_dir, GetPartHosts(names=plan.hosts, forget=forget))["result"]
+    return Remembered(result["seen"], result["singletons"])
 
 
 def combine(plan: Plan, observed: Observation, answers: dict[str, Any]) -> tuple[RemoteInstance, ...]:
@@ -114,25 +112,21 @@ def _with_listeners(instance: RemoteInstance, observed: Observation) -> RemoteIn
 
 
 def _ask_hosts(run_dir: RunDir, plan: Plan, hosts: Collection[str]) -> dict[str, Any]:
-    """Return the answers by host. One that declines the first request gets the second."""
+    """Return the answers by host."""
     answers: dict[str, Any] = {}
-    requests: list[ControlRequest] = [GetApp(file="", names=plan.hosts), ListPrograms()]
-    with suppress(SwitchError):
-        while hosts and requests:
-            reply = client.request(run_dir, AskHosts(request=requests.pop(0).message(), hosts=sorted(hosts)))["result"]
-            answers |= reply["answers"]
-            hosts = reply["problems"].keys() - set(reply.get("unreached", ()))
+    if hosts:
+        request = AskHosts(request=GetApp(file="", names=plan.hosts).message(), hosts=sorted(hosts))
+        with suppress(SwitchError):
+            answers = client.request(run_dir, request)["result"]["answers"]
     return answers
 
 
 def _read_answer(host: str, answer: object) -> Iterator[RemoteInstance]:
-    """Yield the programs in an answer to either request, without the malformed ones."""
-    rows = answer.get("programs") if isinstance(answer, dict) else answer
+    """Yield the programs in an answer, without the malformed ones."""
+    rows = answer.get("programs") if isinstance(answer, dict) else None
     for row in rows if isinstance(rows, list) else ():
         match row:
             case {"label": str(label), "number": int(number), "pid": int(pid), "health": str() | None as health}:
                 state = status.READY if health == states.UP else health or status.RUNNING
                 detail = str(row.get("health_reason") or "") if health in states.FAILING else ""
                 yield RemoteInstance(label, host, number, pid, state, detail)
-            case {"name": str(name), "part": str(part), "id": int(number), "pid": int(pid)}:
-                yield RemoteInstance(f"{name}/{part}", host, number, pid)

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
+from appswitch import previous_release, release
 from appswitch.control import paths, wire
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.keyboard import POLL_INTERVAL, Keyboard
@@ -20,19 +21,38 @@ from appswitch.features.apps.status import DeployStatus, InstanceStatus, Prompt,
 _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 
 
+class IncompatibleRunner(SwitchError):
+    """The runner is of a release with which this one cannot work. It can only be stopped."""
+
+    def __init__(self, state: StateDir | None, number: int) -> None:
+        age = "old" if number < release.NUMBER else "new"
+        place = "" if state else " outside the sandbox"
+        super().__init__(
+            f"{state.name if state else 'this application'} was started by a release of AppSwitch that is too {age} "
+            f"for this one: restart it{place} with `appswitch app down`, then `appswitch app up`"
+        )
+
+
 class Session:
     """A connection to a runner. `on_lines` is called with a part's key and its output lines.
 
-    `state` is None inside a sandbox, where the copy's directory does not exist.
+    `state` is None inside a sandbox, where the copy's directory does not exist. A runner's first status raises
+    IncompatibleRunner if its release does not fit, unless the session is `for_stopping`.
 
     The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_ended`
     is also set, it was killed. `is_kept` means that the application stays up after all commands have disconnected.
     """
 
     def __init__(
-        self, state: StateDir | None, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]
+        self,
+        state: StateDir | None,
+        sock: socket.socket,
+        on_lines: Callable[[str, list[LogLine]], None],
+        *,
+        for_stopping: bool = False,
     ) -> None:
         self.state, self._sock, self._on_lines = state, sock, on_lines
+        self._for_stopping = for_stopping
         self._incoming = wire.MessageReader(MAX_MESSAGE)
         self._sent = self._answered = 0
         self._results: list[object] = []
@@ -41,14 +61,8 @@ class Session:
         self.file = self.warning = ""
         self.survivors: list[int] = []
         self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
-        self.takes_input = False  # released runners do not
         self.is_removing = False  # a part that was removed from the file is still stopping
-        self.can_reconnect = False  # released runners cannot
-        self.expands_hostnames = False  # runners up to 0.7.0 do not
-        self.starts_dialers = False  # runners up to 0.8.0 do not
-        self.tells_variables = False  # runners up to 0.8.0 do not
         self.roots_run_dir: list[int] | None = None  # the device and inode of its switch's directory, if that is root's
-        self.can_roll = False  # runners up to 0.5.0 replace all instances at once
         self.deploy = DeployStatus()
         self.sandbox_digest = ""
         self.docker_digest = ""
@@ -124,22 +138,21 @@ class Session:
         elif event["event"] == "refused":
             raise (RunnerBusy if event.get("busy") else SwitchError)(event["reason"])
         elif event["event"] == "status":
-            self.rows = [InstanceStatus.from_json(row) for row in event["parts"]]
-            self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
-            self.is_distributed, self.warning = event["distributed"], event["warning"]
-            self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
-            self.prompts = [Prompt(*fields) for fields in event.get("prompts", ())]
-            self.takes_input = event.get("input", False)
-            self.is_removing = event.get("removing", False)
-            self.can_reconnect = event.get("reconnect", False)
-            self.expands_hostnames = event.get("hostnames", False)
-            self.starts_dialers = event.get("dialers", False)
-            self.tells_variables = event.get("variables", False)
-            self.roots_run_dir = event.get("roots_run_dir")
-            self.can_roll = "deploy" in event
-            self.deploy = DeployStatus.from_json(event.get("deploy", {}))
-            self.sandbox_digest = event.get("sandbox", "")
-            self.docker_digest = event.get("docker", "")
+            self._on_status(event)
+
+    def _on_status(self, event: wire.Message) -> None:
+        self.rows = [InstanceStatus.from_json(row) for row in event["parts"]]
+        self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
+        self.is_distributed, self.warning = event["distributed"], event["warning"]
+        self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
+        if not release.is_compatible(number := event.get("release") or previous_release.number_of_runner(event)):
+            if self._for_stopping:
+                return
+            raise IncompatibleRunner(self.state, number)
+        self.prompts = [Prompt(*fields) for fields in event["prompts"]]
+        self.is_removing, self.roots_run_dir = event["removing"], event["roots_run_dir"]
+        self.deploy = DeployStatus.from_json(event["deploy"])
+        self.sandbox_digest, self.docker_digest = event["sandbox"], event["docker"]
 
     def _on_closed(self) -> None:
         self.is_closed = True
@@ -151,7 +164,7 @@ def trust_runners_switch(state: StateDir) -> None:
     """Let this process, which is under AppSwitch, use a copy's switch if the runner sees that it is root's."""
     if (sock := state.connect()) is None:
         return
-    with closing(Session(state, sock, lambda *_: None)) as session:
+    with closing(Session(state, sock, lambda *_: None)) as session, suppress(IncompatibleRunner):
         if wire.peer_credentials(sock)[1] == os.geteuid():
             session.send("watch")
             session.wait(lambda: True, _STATUS_TIMEOUT)
@@ -159,11 +172,14 @@ def trust_runners_switch(state: StateDir) -> None:
         paths.trust_as_roots(*session.roots_run_dir)
 
 
-def current_status(state: StateDir, saved: CopyRecord) -> tuple[CopyRecord, str]:
-    """Return the runner's live status and its warning, if any. Fall back to `saved` if it does not answer."""
+def current_status(state: StateDir, saved: CopyRecord, *, for_stopping: bool = False) -> tuple[CopyRecord, str]:
+    """Return the runner's live status and its warning, if any. Fall back to `saved` if it does not answer.
+
+    Raises IncompatibleRunner as a `Session` does.
+    """
     if (sock := state.connect()) is None:
         return saved, ""
-    with closing(Session(state, sock, lambda *_: None)) as session:
+    with closing(Session(state, sock, lambda *_: None, for_stopping=for_stopping)) as session:
         session.send("watch")
         session.wait(lambda: True, _STATUS_TIMEOUT)
     if session.file != saved.file:

@@ -28,7 +28,7 @@ from appswitch.linux.process import procfs
 from appswitch.linux.sockets import unix_paths
 
 _RUNNER_LOG = "runner.log"
-#: Every version empties `logs` when it starts a runner, so this file never describes an earlier one.
+#: A new runner empties `logs`, so this file never describes an earlier one.
 _ORIGIN = "logs/origin.json"
 
 
@@ -182,9 +182,9 @@ class StateDir:
 
 
 def read_origin(path: Path) -> Origin | None:
-    """Return how the copy with the directory `path` was started, or None if a version up to 0.4.0 has done that."""
+    """Return how the copy with the directory `path` was started, or None if that is not stored, as up to 0.4.0."""
     try:
-        document = {"application": ""} | json.loads((path / _ORIGIN).read_bytes())
+        document = {"application": ""} | json.loads((path / _ORIGIN).read_bytes())  # missing up to 0.8.0
         origin = Origin(*(document[field] for field in Origin._fields))
         return origin._replace(folder=FolderId(*document["folder"]))
     except OSError, ValueError, LookupError, TypeError:

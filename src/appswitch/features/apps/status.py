@@ -41,7 +41,7 @@ class InstanceStatus(NamedTuple):
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> InstanceStatus:
-        return cls(**{field: row[field] for field in cls._fields if field in row})  # released runners send fewer
+        return cls(**{field: row[field] for field in cls._fields if field in row})  # a stored status may have fewer
 
     @property
     def number(self) -> int:

@@ -219,7 +219,7 @@ def failure(destination: str, exit_code: int, *, has_greeted: bool) -> str:
     if exit_code == _EXIT_NOT_FOUND:
         return f"AppSwitch is not installed on {destination}, or not on the PATH of ssh's commands: install it there"
     if exit_code == _EXIT_USAGE:
-        return f"AppSwitch on {destination} is too old for `forward`: upgrade it to 0.7.0 or later"
+        return f"AppSwitch on {destination} is too old for `forward`: upgrade it"
     return (
         f"{destination} did not run AppSwitch (exit code {exit_code}): make `ssh {destination} appswitch version` work"
     )

@@ -60,7 +60,7 @@ def check(run_dir: RunDir) -> NodeHealth:
             return NodeHealth(DOWN, f"the node's switch is {DOWN}")
         with connection:
             problems = connection.request(GetHealth())["result"]["problems"]
-    except client.Refused:  # a refusal is an answer too, and the only one of a switch up to 0.4.0
+    except client.Refused:  # a refusal is an answer too
         return NodeHealth(UP)
     except SwitchError:
         return NodeHealth(SILENT, f"the node's switch is {SILENT}")

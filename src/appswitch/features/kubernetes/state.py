@@ -146,7 +146,7 @@ def messages(sent: Report, report: Report, lease: float) -> Iterator[ReportKuber
             if size > MESSAGE_SIZE:
                 yield ReportKubernetes(**changes)
                 changes, size = {}, 0
-            if section == "pods" and value is not None and len(value) > 3:  # 0.3.0 takes three fields
+            if section == "pods" and value is not None and len(value) > 3:  # its detour has a section of its own
                 changes.setdefault("detours", {})[key], value = value[3], value[:3]
             changes.setdefault(section, {})[key] = value
             size += len(json.dumps([key, value]))

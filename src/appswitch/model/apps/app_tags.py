@@ -73,7 +73,7 @@ def pairs(texts: Iterable[str]) -> Tags:
 
 
 def row_label(row: Mapping[str, Any]) -> Any:
-    """Return the label of a row of a listing. Switches up to 0.2.0 send no `part`."""
+    """Return the label of a row of a listing."""
     return f"{row['name']}/{row['part']}" if row.get("part") else row["name"]
 
 

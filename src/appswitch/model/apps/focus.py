@@ -9,7 +9,7 @@ from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple
 
 from appswitch.model.apps import app_tags
-from appswitch.model.apps.url_names import NameOwner, UrlNames, url_label
+from appswitch.model.apps.url_names import NameOwner, UrlNames
 from appswitch.model.identity import Tags
 from appswitch.model.options.exposure import PublishedSocket
 
@@ -159,7 +159,6 @@ class FocusState:
         running = [list(owner) for owner in self.running]
         return {
             "copies": copies,
-            "labels": self.url_names().labels,
             "known": known,
             "running": running,
             "applications": [[uid, dict(names)] for uid, names in self.applications.items()],
@@ -176,28 +175,14 @@ class FocusState:
                 places=[PublishedSocket(*place) for place in copy["places"]],
                 forwarded=dict(copy["forwarded"]),
                 taken=dict(copy["taken"]),
-                has_page_notice=copy.get("has_page_notice", False),
+                has_page_notice=copy["has_page_notice"],
             )
             for copy in document["copies"]
         ]
         known = {uid: list(names) for uid, names in document["known"]}
-        if "running" in document:
-            running = [NameOwner(*owner) for owner in document["running"]]
-        else:
-            running = _running_by_labels(document["labels"], known)
-        if "applications" in document:
-            applications = {uid: dict(names) for uid, names in document["applications"]}
-        else:  # up to 0.8.0, any stopped name may be a copy's
-            applications = {
-                uid: {name: "" for name in names if (name, uid) not in running} for uid, names in known.items()
-            }
+        running = [NameOwner(*owner) for owner in document["running"]]
+        applications = {uid: dict(names) for uid, names in document["applications"]}
         return cls(copies, running, known, applications)
-
-
-def _running_by_labels(labels: dict[str, str], known: dict[int, list[str]]) -> list[NameOwner]:
-    """Return the names that may be running, by the state of a release up to 0.7.0. Those with a label come first."""
-    owners = [NameOwner(name, uid) for uid, names in known.items() for name in names if url_label(name) in labels]
-    return sorted(owners, key=lambda owner: labels[url_label(owner.name)] != owner.name)
 
 
 def _latest(old: list[Any], new: Iterable[Any]) -> list[Any]:

@@ -66,8 +66,8 @@ class PageRoutes:
     def _may_be_copy_of(self, other: RankedCopy, name: str, page_port: int) -> bool:
         """Return whether a name belongs to the same application as another copy.
 
-        Commands up to 0.8.0 do not report a copy's application. It then counts as the same if the names end alike, as
-        those of worktrees do, or if the other copy wants the page's own port too.
+        A stopped copy's stored origin may lack its application. That then counts as the same if the names end alike,
+        as those of worktrees do, or if the other copy wants the page's own port too.
         """
         applications = self._applications.get(other.uid, {})
         ours, theirs = applications.get(name), applications.get(other.name)

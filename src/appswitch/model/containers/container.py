@@ -113,7 +113,7 @@ class Container(NamedTuple):
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:
-        """Parse the JSON form; version 0.2.0 wrote the first five fields. Raises TypeError if malformed."""
+        """Parse the JSON form. Raises TypeError if malformed."""
         container = cls(*document)
         return container._replace(attachments=[Attachment(*fields) for fields in container.attachments])
 

@@ -65,8 +65,6 @@ def _select(session: Session, name: str, args: Sequence[str]) -> list[str]:
     """Return the keys of the parts to attach to. Raises SwitchError if none of them can take input."""
     if session.is_closed or session.is_ending:
         raise SwitchError(f"{name} is stopping: start it again with `appswitch app up`")
-    if not session.takes_input:
-        raise SwitchError(f"an older version has started {name}: run `appswitch app down`, then `appswitch app up`")
     keys = plan.select({row.key: row.label for row in session.rows}, args)
     if not (running := _running(session, keys)):
         raise SwitchError(f"{args[0] if args else name} is not running: start it with `appswitch app up`")

@@ -129,11 +129,6 @@ def _check_runner(values: Values, copy: StateDir, record: CopyRecord) -> CopyRec
             if not session.wait(lambda: True, _TIMEOUT):
                 raise SwitchError(f"the runner of {record.name} does not answer: see {copy.runner_log}")
         if session.file == record.file and not session.is_ending:
-            if not session.starts_dialers:
-                raise SwitchError(
-                    f"an older version has started {record.name}, so it can have no window: run `appswitch app down`, "
-                    "then `up`"
-                )
             return record._replace(parts=session.rows)
     raise SwitchError(f"{record.name} is not running from `appswitch app up` on this host: start it with that")
 

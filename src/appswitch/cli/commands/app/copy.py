@@ -190,7 +190,7 @@ def find(values: Values) -> Copy:
 
 
 def find_all(values: Values) -> list[Copy]:
-    """Like `find`, but add the copy's duplicates, which versions up to 0.4.0 may have started."""
+    """Like `find`, but add the copy's duplicates, such as one whose runner was killed under another switch."""
     file, name = find_file(values, or_ended=True), chosen_name(values)
     known = sorted(known_copies(values), key=lambda each: -each[0].saved_at())
     if name is not None:
@@ -239,9 +239,15 @@ def _preferred(live: list[Copy], default_name: str) -> list[Copy]:
     return [*named, *renamed] or live
 
 
-def current_record(copy: StateDir, saved: CopyRecord) -> CopyRecord:
-    """Return the up-to-date record of a copy, from its runner if it has one, and print any warning."""
-    record, warning = session.current_status(copy, saved)
+def current_record(copy: StateDir, saved: CopyRecord, *, for_stopping: bool = False) -> CopyRecord:
+    """Return the up-to-date record of a copy, from its runner if it has one, and print any warning.
+
+    A runner of an incompatible release is such a warning, unless the record is `for_stopping` it.
+    """
+    try:
+        record, warning = session.current_status(copy, saved, for_stopping=for_stopping)
+    except session.IncompatibleRunner as error:
+        record, warning = saved, str(error)
     if warning:
         warn(warning)
     return record

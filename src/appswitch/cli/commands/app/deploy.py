@@ -8,10 +8,10 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from appswitch.cli.commands.app.output import Printer
-from appswitch.cli.main import print_stderr, warn
+from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import hostnames, status
+from appswitch.features.apps import status
 from appswitch.features.apps.file.document import ONCE, format_names
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.session import Session
@@ -19,7 +19,6 @@ from appswitch.features.apps.status import DeployStatus, InstanceStatus, RunnerB
 
 _READY_TIMEOUT, _MAX_TIMEOUT = 300.0, 86400.0
 _RETRY_INTERVAL = 0.25
-_NEW_RUNNER_ADVICE = "run `appswitch app down`, then `up`"
 
 
 class DeployOptions(NamedTuple):
@@ -70,32 +69,6 @@ def check_no_step_runs(plan: Plan, rows: Sequence[InstanceStatus]) -> None:
     for row in rows:
         if row.state == status.STARTING and row.key in plan.parts and plan.parts[row.key].kind == ONCE:
             raise SwitchError(f"nothing was changed, because {status.running_step_message(row.key)}")
-
-
-def check_old_runner(session: Session, options: DeployOptions, replaced: Collection[str]) -> None:
-    """Warn of what a runner up to 0.5.0 does with the `replaced` parts. Raises SwitchError if an instance is named."""
-    cause = "an older version of AppSwitch started this application"
-    if options.numbers:
-        raise SwitchError(f"{cause}, so it restarts only whole parts: name the part, or {_NEW_RUNNER_ADVICE}")
-    could_roll = any(row.key in replaced and (row.number > 1 or session.is_distributed) for row in session.rows)
-    if could_roll and not options.all_at_once:
-        warn(f"{cause}, so it replaces all instances at once, without a drain: to change that, {_NEW_RUNNER_ADVICE}")
-
-
-def check_no_hostname_variables(plan: Plan) -> None:
-    """Raise SwitchError if a `hostname` has a variable, which a runner up to 0.7.0 would not expand."""
-    for part in plan.parts.values():
-        if hostnames.has_variables(part.hostname):
-            raise SwitchError(
-                f"nothing was changed, because an older version of AppSwitch started {plan.name}, and cannot expand "
-                f"the hostname of {part.key}: {_NEW_RUNNER_ADVICE}"
-            )
-
-
-def warn_of_ignored_stop_timeouts(plan: Plan, keys: Collection[str]) -> None:
-    """Warn if one of these parts, which a runner up to 0.5.0 supervises, has the key `stop-timeout`."""
-    if any(plan.parts[key].stop_timeout is not None for key in keys):
-        warn(f"an older version of AppSwitch started {plan.name}, so stop-timeout has no effect: {_NEW_RUNNER_ADVICE}")
 
 
 def keys_to_await(session: Session) -> list[str]:

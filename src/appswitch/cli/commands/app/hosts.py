@@ -206,13 +206,13 @@ def after_down(values: Values, copy: StateDir, record: CopyRecord, keys: Collect
 
 def release_singletons(run_dir: RunDir, digest: str, labels: Collection[str]) -> None:
     """Release the singletons among these parts, except those that systemd or `app exec` still runs."""
-    with suppress(SwitchError):  # the switch is down, or too old to assign any
+    with suppress(SwitchError):  # the switch is down
         unmanaged = {each.label for each in readiness.observe(run_dir, digest).programs if not each.managed}
         client.request(run_dir, AssignSingletons(labels=sorted(set(labels) - unmanaged), release=True))
 
 
 def _own_keys(stored: set[str] | None, record: CopyRecord) -> set[str]:
-    """Return this host's parts. Without a stored set, as after a start by 0.5.0, they are those that it runs."""
+    """Return this host's parts. Without a stored set, they are those that it runs."""
     if stored is not None:
         return stored
     return set() if record.ended else {row.key for row in record.parts if row.state != status.STOPPED}

@@ -76,8 +76,6 @@ def _restart(values: Values, args: list[str]) -> int:
         labels = {row.key: row.label for row in session.rows}
         keys, numbers = plan.select_instances(labels, {row.key: row.number for row in session.rows}, args)
         options = options._replace(numbers=numbers)
-        if not session.can_roll:
-            deploy.check_old_runner(session, options, keys)
         names = [row.name for row in session.rows]
         running = {row.key for row in session.rows if row.state != status.STOPPED}
     if not args:
@@ -102,8 +100,6 @@ def _up(values: Values, args: list[str]) -> int:
     for row in session.rows:
         if row.key in keys and row.state in _DOWN_STATES:
             numbers.setdefault(row.key, []).append(row.number)
-    if not session.can_roll:
-        deploy.check_old_runner(session, options, list(numbers))
     print_stderr("inside a sandbox, `up` only starts the parts that are down, and reads no file again")
     request = {"keys": list(numbers), "numbers": numbers} if numbers else None
     return _deploy([row.name for row in session.rows], keys, options, request)

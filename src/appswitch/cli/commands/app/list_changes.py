@@ -4,8 +4,9 @@ from collections.abc import Collection
 from contextlib import closing
 
 from appswitch.cli.commands.app import copy as app_copy
+from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import Values
-from appswitch.features.apps.session import Session
+from appswitch.features.apps.session import IncompatibleRunner, Session
 
 _TIMEOUT = 20.0
 
@@ -17,4 +18,7 @@ def tell_runners(values: Values, targets: Collection[str], entries: str, *, remo
         if any(row.label.partition("/")[0] in names for row in record.parts) and (sock := copy.connect()):
             with closing(Session(copy, sock, lambda *_: None)) as session:
                 session.send("allow", targets=list(targets), entries=entries, remove=remove)
-                session.wait(lambda: True, _TIMEOUT)
+                try:
+                    session.wait(lambda: True, _TIMEOUT)
+                except IncompatibleRunner as error:  # the switch has changed the lists already
+                    warn(str(error))

@@ -17,7 +17,7 @@ from appswitch.control.paths import RunDir
 from appswitch.features.apps import discovery
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.session import Session
+from appswitch.features.apps.session import IncompatibleRunner, Session
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.identity import Refusal
 from appswitch.model.options import exposure
@@ -91,10 +91,16 @@ def _host_ports(plan: Plan, copies: Sequence[Copy]) -> Iterator[int]:
 
 
 def _reconnect(copy: StateDir) -> bool:
-    """Ask a runner to restart its parts under the present switch. Return False if it is too old for that."""
+    """Ask a runner to restart its parts under the present switch. Return False if it is gone or incompatible."""
     if (sock := copy.connect()) is None:
         return False
     with closing(Session(copy, sock, lambda *_: None)) as session:
+        session.send("watch")
+        try:
+            if not session.wait(lambda: True, _REPLY_TIMEOUT):
+                return False
+        except IncompatibleRunner:
+            return False
         session.send("reconnect")
         session.wait(lambda: True, _REPLY_TIMEOUT)
-    return session.can_reconnect
+    return not session.is_closed

@@ -77,12 +77,5 @@ def _outside_variables(own: Copy) -> dict[str, str]:
             f"{record.name} is down, and cannot be started again from inside: run `appswitch app up` outside"
         )
     with closing(Session(copy, sock, lambda *_: None)) as session:
-        session.send("watch")
-        session.wait(lambda: True)
-        if not session.tells_variables and not session.is_closed:
-            raise SwitchError(
-                f"an older version has started {record.name}, so its parts cannot be started from inside: run this "
-                "outside, or run `appswitch app down` and `up` there once"
-            )
         variables: dict[str, str] = session.ask("variables")
         return variables

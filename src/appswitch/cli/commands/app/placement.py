@@ -16,7 +16,7 @@ from appswitch.control import client, paths, state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import InheritRank
-from appswitch.features.apps import discovery, folder_lock, readiness, reconcile, status
+from appswitch.features.apps import discovery, folder_lock, readiness, reconcile, session, status
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.reconcile import Existing, Wanted
@@ -53,6 +53,10 @@ class CopyPlacement:
         kept = None if decision.keep is None else self._live[decision.keep]
         is_running = decision.keep is not None and existing[decision.keep].has_runner
         replace = {} if command == "run" and is_running else decision.replace
+        for index, (copy, record) in enumerate(self._live):
+            may_be_own = index == decision.keep or (record.file == plan.file and not values.flag("--as"))
+            if may_be_own and index not in replace:  # a runner that is too old may not say whether --as has named it
+                session.current_status(copy, record)  # raises IncompatibleRunner before anything has changed
         if replace or not is_running:
             switches.check_not_nested()
         self._replaced = [(self._live[index], reason) for index, reason in replace.items()]
@@ -92,7 +96,7 @@ class CopyPlacement:
         copy, saved = self._previous or (self.state, self.state.read())
         if saved is None or (self._previous is None and saved.digest != self._plan.digest):
             return CopyRecord(self._plan.name, self._plan.file)
-        return app_copy.current_record(copy, saved)
+        return app_copy.current_record(copy, saved, for_stopping=True)
 
     def without_replaced(self, observed: readiness.Observation) -> readiness.Observation:
         """Return what the switch will report once the replaced copies have stopped."""
@@ -152,7 +156,7 @@ class CopyPlacement:
 
 def pass_on_focus(run_dir: RunDir, digest: str, successor: str) -> None:
     """Give the next copy with the digest `successor` the place of a running copy in the order of the focus."""
-    with suppress(SwitchError):  # the copy has lost its switch, or that is too old
+    with suppress(SwitchError):  # the copy has lost its switch
         client.request(run_dir, InheritRank(file=digest, successor=successor))
 
 

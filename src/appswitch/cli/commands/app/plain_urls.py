@@ -28,9 +28,9 @@ def find(request: StartRequest, urls: Mapping[str, str]) -> PlainUrls:
         programs = readiness.observe(request.state.run_dir, plan.digest).own_programs(plan.digest) if urls else []
     except SwitchError:
         programs = []
-    if all(program.localhost is None for program in programs):  # a switch of 0.3.0 has no focus
+    if not programs:
         return PlainUrls({}, None)
-    focused = {port for program in programs for port in program.localhost or ()}
+    focused = {port for program in programs for port in program.localhost}
     ports = {url: urlsplit(url).port or 80 for url in urls}
     plain: dict[str, str] = {}
     for url, name in urls.items():

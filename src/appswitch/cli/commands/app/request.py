@@ -21,7 +21,7 @@ from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
 from appswitch.cli.main import print_stderr, warn
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import diagnosis, old_runners, readiness, state, status
+from appswitch.features.apps import diagnosis, readiness, state, status
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.runner import server
@@ -225,15 +225,6 @@ class StartRequest:
             deploy.check_no_step_runs(self.plan, session.rows)
             self._stop_runner("its choice of --docker, or its engine, has changed")
             return Phase.WAITING
-        if not self._for_command and self.needs_new_runner():
-            self.stop_old_runner()
-            return Phase.CONNECTING
-        if not self._for_command and not session.expands_hostnames:
-            deploy.check_no_hostname_variables(self.plan)
-        if not self._for_command and not session.can_roll:
-            deploy.check_no_step_runs(self.plan, session.rows)
-            deploy.check_old_runner(session, self._options, self._restart or self.keys)
-            deploy.warn_of_ignored_stop_timeouts(self.plan, self.keys)
         if not self._for_command:
             observed = self._ask_switch()
             self._check_conflicts(observed, distributed=self._distributed or not session.is_distributed)
@@ -245,17 +236,6 @@ class StartRequest:
                 print_stderr(f"restarting the parts whose folder was removed and made again: {', '.join(stale)}")
                 self._restart += stale
         return Phase.SENDING
-
-    def needs_new_runner(self) -> bool:
-        """Return whether the runner that was already up has turned out to be unable to start parts."""
-        return self.has_joined and old_runners.has_lost_installation(self.session.rows)
-
-    def stop_old_runner(self) -> None:
-        """Stop such a runner, and add its parts to this request, so that the next runner starts them again."""
-        running = {row.key for row in self.session.rows if row.state != status.STOPPED}
-        self.keys = [key for key in self.plan.parts if key in self.keys or key in running]
-        self._stop_runner("the installation of AppSwitch that started it is gone")
-        self._wait_for_exit()
 
     def _stop_runner(self, reason: str) -> None:
         """Tell the runner to stop, and keep its focus and its files of variables for the next one."""

@@ -247,9 +247,6 @@ def _start_detached(
         if signum := request.wait_until_settled():
             request.release()
             return 128 + signum
-        if request.needs_new_runner():
-            request.stop_old_runner()
-            return _start_detached(request, on_started, advice=advice)
         if outlive_foreground or not request.has_joined:
             session.send("keep")  # the runner continues after this command has exited
         session.send("watch")  # requests the current states
@@ -304,10 +301,7 @@ def _start_attached(
             request.errors.write("\nappswitch: stopping; press Ctrl-C again to kill\n")
 
     def on_typed(line: bytes) -> None:
-        if session.takes_input:
-            session.send("input", text=line.decode("latin-1"))
-        elif line.strip():  # the runner is of version 0.3.0
-            warn(f"an older version started {plan.name}, so it gets no input: run `appswitch app down`, then `up`")
+        session.send("input", text=line.decode("latin-1"))
 
     def has_stopped() -> bool:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""

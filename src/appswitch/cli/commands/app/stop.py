@@ -23,8 +23,6 @@ from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.process_tree import STOP_TIMEOUT
 from appswitch.features.apps.session import Session, connect_or_lock
 from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.linux.isolation import apparmor_label
-from appswitch.linux.process import procfs
 
 _MAX_TIMEOUT = 86400.0
 
@@ -38,7 +36,7 @@ def down(values: Values, args: list[str]) -> int:
     survivors = []
     for copy, record in app_copy.find_all(values):
         access.check_caller(copy.run_dir)
-        record = app_copy.current_record(copy, record)
+        record = app_copy.current_record(copy, record, for_stopping=True)
         keys = select_parts(values, record, args) if args else None
         is_live = _has_name(copy, record) and app_copy.is_live(copy, record)
         if not is_live:
@@ -107,12 +105,9 @@ def stop_copy(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeou
         survivors = stop_leftovers(copy, record, keys, timeout)
     elif (answer := _ask_runner(copy, record, keys, timeout)) is not None:
         survivors = answer
-        if any(map(apparmor_label.enforced_profile, survivors)):  # runners up to 0.5.0 cannot signal these
-            stop_leftovers(copy, record, keys, timeout)
-            survivors = [pid for pid in survivors if not procfs.is_exiting(pid)]
     else:
         survivors = stop_without_runner(copy, keys, timeout, record)
-    with suppress(SwitchError):  # releases up to 0.7.0 do not know the request
+    with suppress(SwitchError):  # the switch is down
         client.request(copy.run_dir, GiveUpNames(file=record.digest))
     with suppress(SwitchError):
         for program in readiness.observe(copy.run_dir, record.digest).own_programs(record.digest):
@@ -139,7 +134,7 @@ def _ask_runner(copy: StateDir, record: CopyRecord, keys: list[str] | None, time
     if (sock := copy.connect()) is None:
         return None
     printer = Printer((row.name for row in record.parts), 2)
-    with closing(Session(copy, sock, lambda _, lines: printer.lines(lines))) as session:
+    with closing(Session(copy, sock, lambda _, lines: printer.lines(lines), for_stopping=True)) as session:
         session.send_down(keys, timeout)
         session.wait(lambda: has_stopped(session, keys))
     return None if session.is_closed and not session.has_ended else session.survivors

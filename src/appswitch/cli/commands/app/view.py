@@ -60,7 +60,7 @@ def report_parts(values: Values, rows: list[Row], columns: list[str]) -> int:
         return _report_columns(values, rows, [])
     if any("host" in row for row in rows):
         columns = _with_column(columns, "host", before="state")
-    if any(row.get("published") for row in rows):  # a sandbox gets its rows from the runner, which may be older
+    if any(row.get("published") for row in rows):
         columns = _with_column(columns, "published", before="focus")
     return _report_columns(values, [row | _cells(row) for row in rows], columns)
 

@@ -1,9 +1,7 @@
 """Receives the switch's *notices* for an application's runner: sentences about a part, such as why it was refused."""
 
 import select
-import socket
 from collections.abc import Callable
-from functools import partial
 
 from appswitch.channel import notices
 from appswitch.control.paths import RunDir
@@ -19,16 +17,15 @@ def watch(
 ) -> None:
     """Call `on_notice` with the pid of a part's process and a sentence, and `on_change` when a part may listen anew."""
     try:
-        sockets = notices.listen(run_dir.path, copy_digest)
+        sock = notices.listen(run_dir.path, copy_digest)
     except OSError:
         return  # the switch then writes to the part's stderr
 
-    def receive(sock: socket.socket, _: int) -> None:
+    def receive(_: int) -> None:
         for pid, text in notices.receive(sock):
             if pid:
                 on_notice(pid, text)
             else:
                 on_change()
 
-    for sock in sockets:
-        loop.watch(sock.fileno(), select.EPOLLIN, partial(receive, sock))
+    loop.watch(sock.fileno(), select.EPOLLIN, receive)

@@ -27,7 +27,7 @@ class PortWatch:
     """Decides when to look for the ports of parts that are ready.
 
     A switch reports new listeners, and is then asked only after a report. It is polled until the first one has arrived,
-    because released switches send none, and none reaches a runner in another network namespace.
+    because none reaches a runner in another network namespace.
     """
 
     def __init__(self) -> None:

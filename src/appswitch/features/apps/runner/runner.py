@@ -42,7 +42,7 @@ from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 _MAX_LAUNCHING = 16
 #: Seconds after a start until a part that is not ready is reported.
 _SLOW_START_TIME = 5.0
-_UPGRADE_ADVICE = "run `appswitch up --upgrade`, and restart this part"
+
 _FILES_PER_INSTANCE = 5
 #: The number of the switch's notices that a failure report repeats.
 _MAX_HINTS = 4
@@ -328,7 +328,7 @@ class Runner:
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             instance.ready_at = time.monotonic()
             about_urls = servers.wrong_url_warning(part, instance.opened), warnings.unusable_url(part)
-            for warning in filter(None, (*(program.port_warnings or ()), *about_urls)):
+            for warning in filter(None, (*program.port_warnings, *about_urls)):
                 self._report(part.key, instance.name, f"warning: {warning}")
             if part.key not in self._warned and (advice := warnings.early_readiness(part, listeners)):
                 self._warned.add(part.key)
@@ -355,11 +355,6 @@ class Runner:
         part = instance.part
         for port in servers.web_ports(part, self._ports_of(program, "tcp")):
             if port in instance.opened:
-                continue
-            if servers.is_private(part) and program.link_host is None:  # a switch up to 0.3.0 would admit every user
-                instance.opened[port] = False
-                text = f"warning: port {port} is not open to browsers, because the switch is older: {_UPGRADE_ADVICE}"
-                self._report(part.key, instance.name, text)
                 continue
             try:
                 client.request(self._run_dir, OpenPort(program=program.number, port=port))

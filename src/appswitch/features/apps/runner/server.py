@@ -19,6 +19,9 @@ The application stops when no command *holds* it any more. Requests are messages
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
 `watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
 the application's own sandbox sends to a second socket.
+
+The status tells the runner's release. A command must be able to stop a runner of any release, so `watch`, `down`, and
+the keys of the status that `Session` reads before it checks the release must never change.
 """
 
 import os
@@ -29,6 +32,7 @@ import time
 from contextlib import suppress
 from functools import partial
 
+from appswitch import previous_release, release
 from appswitch.channel import runner_socket
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
@@ -158,14 +162,13 @@ class _Server:
 
     def _listen_to_sandbox(self, copy_digest: str) -> None:
         try:
-            listeners = runner_socket.listen(self._state.run_dir.path, copy_digest)
+            listener = runner_socket.listen(self._state.run_dir.path, copy_digest)
         except OSError as error:
             if not self._sandbox_listeners:  # otherwise an earlier one has the address
                 self._warning = f"`appswitch app` will not work inside the sandbox: {error.strerror}"
         else:
-            self._sandbox_listeners += listeners
-            for listener in listeners:
-                Acceptor(self._loop, listener.fileno(), self._on_sandbox_accept).start()
+            self._sandbox_listeners.append(listener)
+            Acceptor(self._loop, listener.fileno(), self._on_sandbox_accept).start()
 
     def _handle_signals(self) -> None:
         """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
@@ -222,8 +225,7 @@ class _Server:
                 plan = Plan.from_json(fields, message.get("named_fields"))
                 if docker := message.get("docker"):
                     plan = plan._replace(docker=DockerSettings.from_json(docker))
-                # A command up to 0.5.0 sends neither field, and would not wait for the end of a rolling restart.
-                numbers, all_at_once = message.get("numbers", {}), bool(message.get("all_at_once", True))
+                numbers, all_at_once = message.get("numbers", {}), bool(message.get("all_at_once"))
                 spares_others = bool(message.get("spares_others"))
                 self._up(client, DeployRequest(plan, start, restart, env, numbers, all_at_once, spares_others), message)
             case {"op": "halt", "reason": reason}:
@@ -234,7 +236,7 @@ class _Server:
                 with suppress(ValueError):  # the list would be too long
                     runner.change_options(lambda plan: lists.changed(plan, targets, entries, remove=remove))
             case {"op": "reconnect"} if not self._is_ending:
-                if runner.plan.sandbox:  # the legacy address depends on the run directory's inode
+                if runner.plan.sandbox:  # the address changes if the run directory's parent was made again
                     self._listen_to_sandbox(runner.plan.digest)
                 runner.reconnect()
             case {"op": "dialer", "digest": runner.plan.digest, "env": env} if not self._is_ending:
@@ -261,7 +263,7 @@ class _Server:
         plan, runner = request.plan, self._runner
         if self._is_ending or (plan.digest, plan.sandbox_digest) != (runner.plan.digest, runner.plan.sandbox_digest):
             return
-        if plan.docker != runner.plan.docker:  # a command up to 0.8.0 knows no such setting
+        if plan.docker != runner.plan.docker:
             client.refuse(f"{plan.name} runs with another choice of --docker: run `appswitch app down` first")
             return
         self._origin = read_origin(self._state.path) or self._origin
@@ -311,6 +313,8 @@ class _Server:
                 self._warn(error)
         event = {
             "event": "status",
+            "release": release.NUMBER,
+            **previous_release.RUNNER_FLAGS,
             "file": record.file,
             "distributed": record.distributed,
             "warning": self._warning,
@@ -318,12 +322,7 @@ class _Server:
             "kept": self._is_kept,
             "ending": self._is_ending or (self._is_started and not self._has_work()),
             "ended": ended,
-            "input": True,
             "prompts": runner.prompts(),
-            "reconnect": True,
-            "hostnames": True,
-            "dialers": True,
-            "variables": True,
             "roots_run_dir": _identity_if_roots(self._state.run_dir),
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,

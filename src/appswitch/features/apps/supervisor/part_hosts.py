@@ -57,7 +57,7 @@ class PartHosts:
 
     def open(self) -> None:
         """Start watching the table. Every host has a record of its users, so those show that a cluster has formed."""
-        for kind in (PART_RECORD, ASSIGNMENTS_RECORD, changes.SHARED_CLAIMS, USERS):
+        for kind in (PART_RECORD, ASSIGNMENTS_RECORD, USERS):
             watcher = changes.Watcher(self._context.run_dir.table, kind)
             self._context.loop.watch(watcher.fd, select.EPOLLIN, partial(self._on_table_change, watcher))
         self._update()
@@ -161,11 +161,9 @@ class PartHosts:
         return parts
 
     def _note_names(self, table: Table) -> None:
-        """Remember the names of other hosts' parts. Hosts up to 0.5.0 list none, but claim the names of ours."""
+        """Remember the names of other hosts' parts."""
         parts = singletons.running_parts(table.records.of_kind(PART_RECORD))
         names = [(app_tags.split(part.label)[0], part.uid) for part in parts if part.host]
-        for vip in {entry.identity.vip for entry in self._context.registry.attached() if entry.copy}:
-            names += [(claim.name, claim.uid) for claim in table.claims(vip) if claim.host and claim.name]
         self._seen = dict.fromkeys(list(self._seen | dict.fromkeys(names))[-MAX_SEEN_NAMES:])
 
     def _settle(self, table: Table, cluster: str, parts: dict[str, RunningPart]) -> None:

@@ -31,8 +31,8 @@ def keep_resolv_conf(bundle: Path, config: Document) -> None:
 def add_to(facts: Facts, bundle: Path, config: Document) -> Facts:
     """Return the facts of a pod's container that is being created, with the kept files. Raises OSError.
 
-    The pause container has no hosts file, so the first other container's is kept. A pod whose pause container was
-    created by an earlier version has no copies, and gets none.
+    The pause container has no hosts file, so the first other container's is kept. A pod whose pause container has
+    left no copies gets none.
     """
     sandbox = bundle.parent / facts.annotations.get(_SANDBOX_ID, "")
     if not (sandbox / _RESOLV_CONF).is_file():

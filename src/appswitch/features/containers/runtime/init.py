@@ -74,8 +74,8 @@ def confine(
 ) -> tuple[int, int]:
     """Tell the helper to confine itself, and return its pid and the listener of its seccomp filter.
 
-    It joins the network namespace with the descriptor `shared`, if any. It creates one if that fails, or if it was
-    installed by 0.2.0 or 0.3.0. Unless it is `guarded` by the switch's cgroup hook, it applies Landlock's rule.
+    It joins the network namespace with the descriptor `shared`, if any. It creates one if that fails.
+    Unless it is `guarded` by the switch's cgroup hook, it applies Landlock's rule.
     Raises Refusal if it fails or times out, or if the connection to the runtime wrapper closes first.
     """
     bpf_filter = (epoll_filter.build() if traps_epoll else b"") + seccomp_filter(io_uring=io_uring)

@@ -88,10 +88,11 @@ class BundleNotes(NamedTuple):
 
     @classmethod
     def of(cls, document: list[Any]) -> BundleNotes:
-        """Parse the saved form. Released versions wrote only the first three fields."""
-        container_options, first_fd, hosts, *rest = document
-        more = (rest[0], native.Mode(*rest[1]), Facts(**rest[2])) if rest else ()
-        return cls(ContainerOptions(*container_options), first_fd, hosts, *more)
+        """Parse the saved form."""
+        container_options, first_fd, hosts, resolv_conf, mode, facts = document
+        return cls(
+            ContainerOptions(*container_options), first_fd, hosts, resolv_conf, native.Mode(*mode), Facts(**facts)
+        )
 
 
 def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str, guard: str) -> None:

@@ -49,19 +49,6 @@ def serve_runtime(
     context.control.drop(client)
 
 
-def save_image_labels(context: SupervisorContext) -> None:
-    """Let the running containers restart without their image, if an earlier release has started them."""
-    containers = ((entry.pid, entry.container) for entry in context.registry.attached() if entry.container)
-    if pids := [pid for pid, container in containers if not (container.is_exec or container.in_pod)]:
-        # Imported late, to save the memory of a switch without containers.
-        from appswitch.features.containers.runtime import earlier_starts
-
-        try:
-            context.forks.spawn("appswitch-labels", partial(earlier_starts.save_image_labels, pids), [])
-        except OSError as error:
-            log.warning("running containers may not restart after their image is replaced: %s", error)
-
-
 def _guarded_group(run_dir: RunDir) -> str:
     """Return the switch's control group once its sockets are guarded, or "" if they cannot be."""
     try:

@@ -84,17 +84,6 @@ class NamespaceTracker:
         entry.container, entry.identity = container, replace(entry.identity, tags=tags)
         return [] if container.is_exec else [*map(_does_not_fit, dropped), *misplaced_labels(tags)]
 
-    def resume(self) -> None:
-        """Find the engine namespaces of containers that 0.2.0 or 0.3.0 started. Their loopback stays shared."""
-        for entry, container in self._containers():
-            if not container.engine_namespace:
-                [engine] = entry.fds["engine"]
-                entry.container = container._replace(
-                    engine_namespace=network.engine_namespace_of(engine),
-                    attachments=network.attachments(engine),
-                    plain=entry.identity.derived and not entry.identity.tags,
-                )
-
     def update_for(self, table: Table, entry: ProgramEntry) -> None:
         """Update the engine namespace of a program that has attached or exited. Raises OSError."""
         if entry.container is not None:

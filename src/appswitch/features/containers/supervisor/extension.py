@@ -30,7 +30,6 @@ class Containers(SupervisorExtension):
         dispatcher.on(ChangeLocalServices, self._local_services.handle)
 
     def resume_programs(self) -> None:
-        self.namespaces.resume()
         containers.resume_guard(self._context.run_dir, self._context.registry.attached())
 
     def sync_table(self, table: Table) -> None:
@@ -44,7 +43,6 @@ class Containers(SupervisorExtension):
         if is_takeover:
             lost_containers.resume(self._context)
         lost_containers.restart_missed(self._context)
-        containers.save_image_labels(self._context)
 
     def admit(self, entry: ProgramEntry, client_uid: int) -> list[str]:
         return self.namespaces.complete(entry)
