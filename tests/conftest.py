@@ -142,7 +142,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--applications", type=int, default=3, help="that the placement test draws")
     parser.addoption("--events", type=int, default=3, help="that the model test of `app up` draws")
     parser.addoption("--exchanges", type=int, default=500_000, help="over each protocol in the ageing test")
-    parser.addoption("--release", help="that the ageing test runs in place of today's code, such as 0.5.0")
+    parser.addoption("--release", action="store_true", help="run the ageing test with the previous release")
     parser.addoption("--seed", type=int, help="of the random choices in the soak tests")
     parser.addoption("--histories", type=int, help="that the test of mixed features draws")
     parser.addoption("--replay", type=Path, help="a file with a history that the test of mixed features has printed")

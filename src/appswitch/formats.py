@@ -126,7 +126,7 @@ Between hosts:
     refusal leases           0.6.0                       model/cluster/refusal_lease.py
     egress handshake         0.2.0                       header/egress.py
     a forwarder's tunnel     0.7.0   FORWARD_TUNNEL      features/forward/protocol.py
-    signed statements        0.3.0   STATEMENT_LEVEL     features/secure/trust/statements.py
+    signed statements        0.3.0                       features/secure/trust/statements.py
 
 Two formats without a number have changed. Since 0.2.0, the connection header has the client's `Party`. Since 0.4.0,
 the cluster.json of a secure member has `secure_seeds` in place of `seeds`, so that versions up to 0.2.0 refuse it.
@@ -181,7 +181,5 @@ SERF_PROTOCOLS = (2, 5, 4)
 DATAGRAM = 1
 #: Since 0.2.0, for hosts that support policies: the header also has the client's `Party`.
 DATAGRAM_WITH_PARTY = 2
-#: 0.3.0 has level 1. Level 2, since 0.4.0, adds checkpoints, revocations and proposals.
-STATEMENT_LEVEL = 2
 #: In the greeting of `appswitch forward --via`, since 0.7.0. Both ends must have the same.
 FORWARD_TUNNEL = 1

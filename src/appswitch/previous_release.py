@@ -61,3 +61,33 @@ RUNNER_FLAGS = dict.fromkeys(("input", "reconnect", "hostnames", "dialers", "var
 def number_of_runner(status: dict[str, object]) -> int:
     """Return the release number of a runner whose status tells none. Only 0.9.0's has all the flags."""
     return NUMBER if RUNNER_FLAGS.keys() <= status.keys() else release.TOO_OLD
+
+
+# Between hosts, and in the replies about them
+
+#: Without these tags in its gossip, a host of 0.9.0 neither sends queries to this one nor asks it to connect back.
+GOSSIP_TAGS = {"queries": "1", "reach": "1"}
+#: The end of a secure host's endpoint statement. Without this *level*, 0.9.0 withholds some statements from the host.
+ENDPOINT_FIELDS = (2,)
+#: An admin of 0.9.0 needs these in a request for a certificate, and a host of 0.9.0 sends them in place of a number.
+ENROLLMENT_FIELDS = {"any_range": True, "level": 2}
+#: A command of 0.9.0 expects this at the end of a program's attributes in the policy's inventory.
+PARTY_FIELDS = (False,)
+#: It also expects this in the replies about reservations and about lookups.
+NO_OUTDATED_HOSTS = {"outdated": ()}
+#: 0.9.0 sends a row in one of these states as "up", with the state in one more field, and expects that of others.
+APPENDED_STATES = ("slow", "stalled")
+#: 0.9.0 expects these counts of traffic by name under "details", and only the others in a list.
+TRAFFIC_DETAILS = {"denied": int, "unresolved": int, "refused_port": int | None, "dns_name": str | None}
+
+
+def number_of_enrollment(request: dict[str, object]) -> int:
+    """Return the highest release number that a request for a certificate may be from, if it tells none."""
+    return NUMBER if ENROLLMENT_FIELDS.items() <= request.items() else release.TOO_OLD
+
+
+def is_older_version(version: str) -> bool:
+    """Return whether a version precedes 0.9.0. A switch of 0.9.0 lists its members' versions, but not their numbers."""
+    major, _, rest = version.partition(".")
+    minor = rest.partition(".")[0]
+    return major == "0" and minor.isdecimal() and int(minor) < 9

@@ -35,6 +35,7 @@ from appswitch.header.refused import HeaderRefused as HeaderRefused
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.document import reader, review
+from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
 from appswitch.relay.packets import fragments, packets
 from appswitch.relay.packets.packets import FourTuple
@@ -492,4 +493,7 @@ def _packed(value: object) -> bytes:
 
 def _header() -> bytes:
     row = _row()
-    return connection.Sender(bytes).write(HeaderRing([_KEY]), row, pack("100.64.0.2"), 4000, row.vip, row.port, ())
+    client = pack("100.64.0.2")
+    return connection.Sender(bytes).write(
+        HeaderRing([_KEY]), row, client, 4000, row.vip, row.port, (), Party("", client)
+    )

@@ -10,13 +10,12 @@ from typing import Any
 from appswitch.gossip import tags
 from appswitch.gossip.member import Member, MemberState
 from appswitch.linux.events import clock
+from appswitch.model.cluster import host_release
 from appswitch.model.telemetry import event
 from appswitch.table.store import Table
 from appswitch.table.telemetry import events
 lazy from appswitch.cluster.mirror import LastSeen, Mirror
 
-#: The gossip tag that holds a member's version of AppSwitch.
-VERSION = "appswitch"
 #: The kinds of member: hosts of the cluster, and other agents that are known through Serf.
 SWITCH = "switch"
 SERF = "serf"
@@ -30,6 +29,17 @@ _STATES = {
 
 def is_switch(record: Mapping[str, Any]) -> bool:
     return bool(record.get("kind", SWITCH) == SWITCH)
+
+
+def release_of(member: Member) -> int | None:
+    """Return a member's release number, or None if that is unknown."""
+    return host_release.number_in(tags.unpack(member.meta))
+
+
+def incompatible(records: Mapping[str, Mapping[str, Any]]) -> dict[str, int]:
+    """Return the release numbers of the hosts among these records that are incompatible, and have not left."""
+    present = {name: record.get("release") for name, record in records.items() if record["state"] != "left"}
+    return host_release.incompatible(present)
 
 
 def since(record: Mapping[str, Any]) -> float:
@@ -123,7 +133,8 @@ class MemberList:
             return cached[1]
         record = self._record(member, SWITCH) | {
             "own": member.name == self._own,
-            "version": tags.unpack(member.meta).get(VERSION, ""),
+            "version": tags.unpack(member.meta).get(host_release.VERSION_TAG, ""),
+            "release": release_of(member),
             "programs": programs,
             "tunnel": tunnel,
         }

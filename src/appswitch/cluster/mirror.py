@@ -16,7 +16,6 @@ from typing import NamedTuple
 from appswitch.cluster import ownership, rows
 from appswitch.cluster.replica import Effects, Replica, first_epoch
 from appswitch.cluster.ring import Ring
-from appswitch.model import capabilities
 from appswitch.model.address import is_link_local, unpack
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim
@@ -26,7 +25,7 @@ from appswitch.table import codec
 from appswitch.table.cluster import gateways, poke
 from appswitch.table.cluster.records import STANDBY, RecordChange, RecordName
 from appswitch.table.containers import engine_namespaces
-from appswitch.table.policy import CAPABILITIES, USERS
+from appswitch.table.policy import USERS
 from appswitch.table.store import BATCH_SIZE, Table
 
 log = logging.getLogger("appswitch.router")
@@ -34,6 +33,8 @@ log = logging.getLogger("appswitch.router")
 _VIP_SIZE = 16
 #: About this many rows of small hosts are written together, so that a name is settled once for all that share it.
 _ROWS_PER_WRITE = 1024
+#: The kinds of records that count even from a refused host. With its claims, they keep its names from other use.
+_KINDS_OF_REFUSED = (USERS, STANDBY)
 _USERS_PREFIX = rows.record_key((USERS, ""))
 
 #: Rows by host and key. None deletes a row.
@@ -53,7 +54,6 @@ class LastSeen(NamedTuple):
 
     names: list[str] | None  # its programs' names and virtual IPs
     standby: bool
-    capabilities: list[str] | None = None  # the features of its version
 
 
 class Mirror:
@@ -91,6 +91,7 @@ class Mirror:
         self._unwritten: dict[str, set[bytes]] = {}
         self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}  # cached, with the rows' version
         self._only_kinds: Container[str] | None = None  # the record kinds that `restrict` allows, if it is in force
+        self._refused: set[str] = set()
         self._row_check = ownership.RowCheck(table.policy.owners(), table.policy.claimant)
         #: In a secure cluster, this is called before a host's rows are written, with the names and addresses that each
         #: will have, by key. If it raises OSError, the rows are written later.
@@ -106,11 +107,21 @@ class Mirror:
         for host in hosts:
             self._pending[host].update(self.replica.rows(host))
 
-    def _is_exchanged(self, key: bytes) -> bool:
-        if self._only_kinds is None:
+    def set_refused(self, host: str, *, is_refused: bool) -> None:
+        """Leave a host's services, relay address and most of its records out of the table, or write them again."""
+        if is_refused != (host in self._refused):
+            self._refused ^= {host}
+            self._queue(host, self.replica.rows(host))
+
+    def _allowed_kinds(self, host: str) -> Container[str] | None:
+        """Return the only kinds of records to exchange for a host, or None if everything is exchanged."""
+        return _KINDS_OF_REFUSED if host in self._refused else self._only_kinds
+
+    def _is_exchanged(self, host: str, key: bytes) -> bool:
+        if (kinds := self._allowed_kinds(host)) is None:
             return True
         name = rows.record_name(key)
-        return name[0] in self._only_kinds if name else not rows.is_service(key)
+        return name[0] in kinds if name else not rows.is_service(key)
 
     # This host's rows
 
@@ -150,7 +161,7 @@ class Mirror:
         return self._change_with_count({})
 
     def _change(self, changes: Mapping[bytes, bytes | None]) -> list[bytes]:
-        exchanged = {key: value for key, value in changes.items() if self._is_exchanged(key)}
+        exchanged = {key: value for key, value in changes.items() if self._is_exchanged(self.me, key)}
         published_rows = self.replica.last_rows(self.me)
         if all(published_rows.get(key) == value for key, value in exchanged.items()):
             return []
@@ -209,7 +220,7 @@ class Mirror:
                     for claim in rows.claims(host, key, last_rows[key]):
                         names |= {unpack(claim.vip), claim.name or unpack(claim.vip)}
             standby = rows.record_key((STANDBY, "")) in last_rows
-            self._last_seen[host] = version, LastSeen(sorted(names), standby, _capabilities(last_rows))
+            self._last_seen[host] = version, LastSeen(sorted(names), standby)
         return self._last_seen[host][1]
 
     def forget_all_but(self, hosts: Container[str]) -> None:
@@ -310,7 +321,7 @@ class Mirror:
         while self._pending and count < _ROWS_PER_WRITE:
             host, pending = next(iter(self._pending.items()))
             batch = {key: pending.pop(key) for key in list(islice(pending, BATCH_SIZE))}
-            batches[host] = {key: value if self._is_exchanged(key) else None for key, value in batch.items()}
+            batches[host] = {key: value if self._is_exchanged(host, key) else None for key, value in batch.items()}
             count += len(batch)
             if pending:
                 break
@@ -394,7 +405,7 @@ class Mirror:
         elif key == rows.INFO:
             if value is not None:
                 self.programs[host] = rows.programs(value)
-            relay = None if value is None or self._only_kinds is not None else rows.relay(value)
+            relay = None if value is None or self._allowed_kinds(host) is not None else rows.relay(value)
             if relay is not None and not self._may_advertise(host, relay.address[0]):
                 relay = None
             if relay != self._table.relay(host):
@@ -452,13 +463,6 @@ def _aliases(namespace: EngineNamespace) -> set[Reservation]:
     """Return the short names of an engine namespace's containers."""
     aliases = (alias for alias in namespace.aliases if alias.isascii() and len(alias) <= MAX_NAME_LENGTH)
     return {Reservation(namespace.host, alias, namespace.vip) for alias in aliases}
-
-
-def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:
-    announcement = known.get(rows.record_key((USERS, CAPABILITIES)))
-    with suppress(rows.MalformedRow):
-        return sorted(capabilities.of_host(None if announcement is None else rows.decode(announcement)))
-    return []
 
 
 def _published_claims(claims: Iterable[Claim]) -> list[Claim]:

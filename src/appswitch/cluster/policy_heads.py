@@ -3,7 +3,7 @@
 Each host publishes these *records*, small values in the service table that gossip copies to all hosts ("" is this one):
 
 kind, key               value
-policy, ""              a `Head` as a map; 0.2.0 has only "cluster", "has" and "offers"
+policy, ""              a `Head` as a map
 policy-syncing, ""      True while the host carries no cluster traffic (`router.policy_gate`)
 policy-piece, "ID/N"    bytes: piece N of a version that the host offers
 """

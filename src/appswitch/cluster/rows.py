@@ -24,7 +24,8 @@ from appswitch.cluster.wire import pack
 from appswitch.model.identity import MAX_TAGS_SIZE, Claim, Tags
 from appswitch.model.routing.balance import METHODS, ROUND_ROBIN
 from appswitch.model.service import PeerEndpoint, Service
-from appswitch.model.states import SLOW, STALLED, UP
+from appswitch.model.states import UP
+from appswitch.previous_release import APPENDED_STATES
 from appswitch.table.cluster import records
 
 _KEY = struct.Struct("!16sBHQ")
@@ -55,8 +56,7 @@ def key_from_table(key: bytes) -> bytes:
 
 
 def service_value(row: Service) -> bytes:
-    # Version 0.1.0 rejects any state but "up". States that need no setting go in an extra field, which it ignores.
-    extra_state = [row.state] if row.state in (SLOW, STALLED) else []
+    extra_state = [row.state] if row.state in APPENDED_STATES else []
     fields = [
         row.name,
         [list(pair) for pair in row.tags],
@@ -159,7 +159,7 @@ def service(host: str, key: bytes, value: bytes) -> Service:
         cookie=0,
         host=host,
         proto=proto,
-        state=fields[15] if fields[15:16] in ([SLOW], [STALLED]) else _text(state),  # see `service_value`
+        state=fields[15] if fields[15:] and fields[15] in APPENDED_STATES else _text(state),
         weight=_number(weight, _U32),
         version=_number(ver, _U63),
         epoch=epoch,

@@ -53,7 +53,7 @@ class Token:
 def new_label(network: ipaddress.IPv4Network | None = None, tunnel_range: ipaddress.IPv4Network | None = None) -> str:
     """Return a label for a new cluster: 8 random hex digits, its tunnel range, and any non-default virtual IP range.
 
-    Every host with a token thus learns the ranges, and versions that ignore them can still join.
+    Every host with a token thus learns the ranges.
     """
     label = secrets.token_hex(4) + tunnel.label_digits(tunnel_range or tunnel.DEFAULT_NETWORK)
     return f"{label}-{re.sub('[./]', '-', str(network))}" if network not in (None, _DEFAULT_NETWORK) else label

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from glob import glob
 from typing import Any
 
-import appswitch.installation.released  # noqa: F401 (must come first)
 from appswitch.gateway import limits
 from appswitch.gateway.limits import Direction
 from appswitch.header.refused import HeaderRefused
@@ -18,8 +17,7 @@ from appswitch.linux.events.timers import Callback
 from appswitch.linux.process import credentials, vitals
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.cluster.gateway import GatewaySettings
-from appswitch.model.policy.party import Party, outsider
-from appswitch.model.service import Service
+from appswitch.model.policy.party import Party
 from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.hosts import Hosts
@@ -104,15 +102,6 @@ class Context:
             self.loop.forget(sock.fileno())
 
         return stop
-
-    def still_allows(self, client: bytes, row: Service) -> bool:
-        """Return whether policy still allows an outside client at the instance `row`.
-
-        Only hosts that predate policies (`groups_only`) are checked here. Newer ones check for themselves.
-        """
-        access = self.table.policy.access()
-        server = access.party(row)
-        return not server.groups_only or access.verdict(outsider(client), server, row.port, row.proto).allowed
 
     def deny(self, client: Party, service: str, destination: bytes, port: int, rule: str) -> str:
         """Record a denied connection. Return the rule, prefixed with this gateway's name."""

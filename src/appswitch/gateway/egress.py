@@ -136,14 +136,13 @@ class Egress:
         header = verify(data, ring, egress.row(self.endpoint, decoded.server, decoded.server_port), self._windows)
         if self._windows.full:
             self._on_windows_full()
-        if header.party is None or header.party.outside:
+        if header.party.outside:
             raise MalformedHeader("a header without a program")
         check_source(self._context.table, source, header.party)
         return size + 1, (header, data[size : size + 1] == egress.NONBLOCKING)
 
     def _connect(self, client: _socket.socket, request: tuple[Header, bool]) -> None:
         header, nonblocking = request
-        assert header.party is not None
         address = unpack(header.server), header.server_port
         recently_reachable = nonblocking and time.monotonic() < self._reachable_until.get(address, 0.0)
         if not is_established(client):  # the client gave up while it was in the accept queue

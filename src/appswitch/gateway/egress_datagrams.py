@@ -233,7 +233,7 @@ class EgressDatagrams:
         except message.MalformedDns:
             return
         deliver = partial(self._relays.send, reply_path)
-        owner = datagram.sender, datagram.instance  # hosts up to 0.6.0 do not name the program
+        owner = datagram.sender, datagram.instance
 
         def start(on_done: Callback) -> None:
             def on_answer(answer: bytes) -> None:

@@ -37,7 +37,6 @@ from appswitch.relay.other_hosts.peer_relays import PeerRelays
 from appswitch.relay.recovery import kept_sockets
 from appswitch.table import changes
 from appswitch.table.cluster import gateways
-from appswitch.table.policy import CUT
 from appswitch.table.telemetry.gateway_gauges import Gauges
 
 #: Seconds between attempts to open a port that failed, and how many such failures are reported to the cluster.
@@ -60,7 +59,6 @@ class GatewayProcess:
         self._publications = context.table.records.watch(gateways.PUBLICATION)
         self._services = changes.Watcher(context.table.directory, changes.SERVICES)
         self._relay_changes = changes.Watcher(context.table.directory, changes.RELAYS)
-        self._cuts = context.table.records.watch(CUT)  # requests of `policy apply --cut`
         self._address_watch = addresses.watch()
         self._started = self._draining = False
         self._splice_queue: socket.socket | None = None
@@ -77,7 +75,6 @@ class GatewayProcess:
         for fd in (self._publications.fd, self._address_watch.fileno()):
             self._loop.watch(fd, select.EPOLLIN, self._on_publications_or_addresses)
         self._loop.watch(self._services.fd, select.EPOLLIN, self._on_services)
-        self._loop.watch(self._cuts.fd, select.EPOLLIN, self._on_cut)
         self._loop.watch(self._relay_changes.fd, select.EPOLLIN, self._on_relays)
         priority.reset_priority()  # outside clients control its load, so it gets no raised priority
         changes.retry_wakes_with(self._loop.call_later)
@@ -179,12 +176,6 @@ class GatewayProcess:
     def _on_relays(self, _events: int) -> None:
         self._relay_changes.clear()
         self._datagrams_out.on_relays_change()
-
-    def _on_cut(self, _events: int) -> None:
-        """End the ingress connections and conversations that policy no longer allows."""
-        self._cuts.clear()
-        self._context.ingress.splices.cut()
-        self._datagrams_in.cut()
 
     def _reconcile(self) -> None:
         """Make the open ports and this gateway's cluster record match the publications and the host's addresses."""

@@ -78,7 +78,7 @@ class _QueueFull(BlockingIOError):
 
 
 class _IngressDialer(Dialer):
-    """Connects one client, with failover. `Dialer` calls `_is_eligible`, `_open`, `_is_ready` and `_abort`.
+    """Connects one client, with failover. `Dialer` calls `_open`, `_is_ready` and `_abort`.
 
     It provides `row`, the instance being tried, and `_rows`, the remaining ones; `more` says whether there are any.
     """
@@ -130,8 +130,7 @@ class _IngressDialer(Dialer):
             server, self._server = self._server, None
             if server is not None:
                 self._was_spliced = True
-                allowed = partial(context.still_allows, self._client[0], self.row)
-                context.ingress.splices.join(self._sock, server, self.dial if self.more else None, allowed)
+                context.ingress.splices.join(self._sock, server, self.dial if self.more else None)
 
     def _count_pending(self, change: int) -> None:
         self._context.ingress.dialing += change
@@ -172,9 +171,6 @@ class _IngressDialer(Dialer):
         tcp.reset(self._server)
         self._sock.close()
 
-    def _is_eligible(self, row: Service) -> bool:
-        return self._context.still_allows(self._client[0], row)  # a connection ended by policy must not fail over
-
     def _open(self) -> bool:
         row, address = self.row, self._client[0]
         # A socket that has been spliced has changed socket options, so it must not be handed to a program.
@@ -183,9 +179,8 @@ class _IngressDialer(Dialer):
             return True
         if not self._hosts.reaches(row):
             raise ConnectionRefusedError
-        # A host of version 0.1.0 does not know outside clients. It admits them if they carry the service's own tags.
         target = server_address(row, address), row.port
-        self._header = self._hosts.header(row, self._client, target, row.tags, outsider(address))
+        self._header = self._hosts.header(row, self._client, target, (), outsider(address))
         self._server = _socket.socket(_INET6 if ":" in row.real[0] else _INET, _STREAM)
         tcp.connect(self._server, row.real)
         return self._is_ready()

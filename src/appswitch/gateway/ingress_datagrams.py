@@ -152,9 +152,8 @@ class IngressDatagrams:
         visible_port = conversation.visible_port = self._source_port(conversation, reply_key)
         if visible_port != NO_PORT:
             endpoints = client, visible_port, server, row.port
-            peer = conversation.peer = RemotePeer(row.real, row.epoch, DATA, row.instance, *endpoints, row.tags)
-            # Hosts of 0.1.0 know only groups, and must not be sent the client's identity.
-            peer.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
+            peer = conversation.peer = RemotePeer(row.real, row.epoch, DATA, row.instance, *endpoints, ())
+            peer.party = outsider(client)
             self._by_reply_key[_reply_key(peer)] = conversation
             self._saved.save(conversation.pin, conversation.sock, conversation.address, _instance_id(row), visible_port)
 
@@ -223,12 +222,6 @@ class IngressDatagrams:
         self._route(conversation)
         if conversation.first_payload is not None:
             self._send(conversation, conversation.first_payload)
-
-    def cut(self) -> None:
-        """End the conversations that policy no longer allows."""
-        for conversation in list(self._by_reply_key.values()):
-            if not self._context.still_allows(pack(conversation.address[0]), conversation.rows[0]):
-                self._forget(conversation)
 
     # ---- Restarts ----
 

@@ -65,23 +65,19 @@ class Splices:
         self.buffer = memoryview(bytearray(1 << 16))
         #: The client side of each pair that has carried no data yet, oldest first, with its `retry` callback.
         self.unused: dict[_Side, Callable[[], None] | None] = {}
-        #: The client side of each pair that `cut` checks, with its `allowed` callback.
-        self.guarded: dict[_Side, Callable[[], bool]] = {}
 
     def join(
         self,
         client: _socket.socket,
         server: _socket.socket,
         retry: Callable[[], None] | None = None,
-        allowed: Callable[[], bool] | None = None,
         *,
         is_client_prepared: bool = False,
     ) -> None:
         """Take ownership of both sockets, and start forwarding between them.
 
         If the server resets before any data has passed, the client's socket is left open and `retry` is called.
-        `allowed` tells `cut` whether the pair may stay connected. `is_client_prepared` means that the client's socket
-        has the options of `prepare` already.
+        `is_client_prepared` means that the client's socket has the options of `prepare` already.
         """
         if not is_client_prepared:
             prepare(client)
@@ -89,14 +85,7 @@ class Splices:
         client_side, server_side = _Side(self, client), _Side(self, server)
         client_side.other, server_side.other = server_side, client_side
         self.unused[client_side] = retry
-        if allowed is not None:
-            self.guarded[client_side] = allowed
         self.count += 1
-
-    def cut(self) -> None:
-        """Reset the pairs that policy no longer allows."""
-        for side in [side for side, allowed in self.guarded.items() if not allowed()]:
-            side.close()
 
     def evict(self) -> bool:
         """Reset the oldest pair that has carried no data. Return False if there is none."""
@@ -310,7 +299,6 @@ class _Side:
         splices.count -= 1
         for side in (self, self.other):
             splices.unused.pop(side, None)
-            splices.guarded.pop(side, None)
             splices.loop.forget(side.fd)
             if side.linger is not None:
                 side.linger.cancel()

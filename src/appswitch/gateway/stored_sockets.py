@@ -27,8 +27,6 @@ class StoredSockets:
 
     def inherit(self, key: str, fds: list[int]) -> None:
         """Take ownership of descriptors that the previous gateway process has stored."""
-        if not wrapped.is_wrapper(fds[0]):  # they are from a release up to 0.5.0
-            self.store(key, fds)
         self.inherited[key] = [wrapped.unwrap(fds[0]), *fds[1:]]
 
     def close(self, key: str, sock: socket.socket) -> None:

@@ -1,7 +1,6 @@
 """Load balancing for a published port: chooses which instances an outside client tries, and in which order."""
 
 from collections.abc import Sequence
-from functools import partial
 
 from appswitch.gateway.context import Context
 from appswitch.gateway.limits import PendingClients
@@ -54,16 +53,9 @@ class Target:
         if self._table_version != (version := table.version()):
             first, own_host = self._publications[0], self._context.hosts.node.host
             rows, _ = table.lookup(first.vip, first.port.inner, first.port.proto)
-            access = table.policy.access()
             self._match_publications(rows, own_host)
-            choose = partial(
-                publication.instances,
-                [*self._publications, *self._by_row.values()],
-                rows,
-                own_host,
-                cannot_publish=lambda host: "gateways" not in access.capabilities(host),
-            )
-            self._rows = {v4: choose(v4=v4) for v4 in (False, True)}
+            held = [*self._publications, *self._by_row.values()]
+            self._rows = {v4: publication.instances(held, rows, own_host, v4=v4) for v4 in (False, True)}
             self._table_version = version
 
     def _match_publications(self, rows: Sequence[Service], own_host: str) -> None:

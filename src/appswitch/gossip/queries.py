@@ -18,8 +18,6 @@ from appswitch.gossip.settings import Address
 from appswitch.gossip.sockets import Connections, connect
 from appswitch.gossip.wire import Message, QueryStep, malformed
 
-#: The tag in the metadata of members that answer queries.
-TAG = {"queries": "1"}
 _HELLO, _CHALLENGE, _QUESTION, _ANSWER = b"\1", b"\2", b"\3", b"\4"
 _NONCE_SIZE = 16
 

@@ -13,6 +13,10 @@ class GossipRefused(Exception):
     """A join was refused. The message is for the user."""
 
 
+class Declined(GossipRefused):
+    """A member of the cluster has answered with its reason for refusing this one."""
+
+
 class TooLarge(GossipRefused):
     """The cluster has more members than this member's limit."""
 

@@ -120,6 +120,8 @@ class NodeSettings:
     versions: tuple[int, int, int] = (1, 1, 1)
     #: Returns whether a member may have this name and address. Alive messages that fail the check are ignored.
     admits: Callable[[str, str], bool] = lambda name, address: True
+    #: Returns why a member with this name and metadata may not join through this one, or None. The member is told.
+    join_refusal: Callable[[str, bytes], str | None] = lambda name, meta: None
     #: Returns whether a member has announced a restart, so that it gets `Timings.restart_grace`.
     is_restarting: Callable[[str], bool] = lambda name: False
     timings: Timings = LAN

@@ -18,7 +18,7 @@ from appswitch.gossip.probes import Prober
 from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sync import Sync, SyncRequest
-from appswitch.gossip.wire import Ack, ErrorMessage, Message, Ping, PushPull, SyncData, UserData
+from appswitch.gossip.wire import Ack, Alive, ErrorMessage, Message, Ping, PushPull, SyncData, UserData
 
 
 @dataclass(eq=False, repr=False)
@@ -94,6 +94,9 @@ class TcpExchanges:
         """Return the response to a peer's request, if any; see `Core.serve`. Raises Rejected."""
         answer: Message | None = None
         match message:
+            case PushPull(members=[sender, *_], join=True) if refusal := self._join_refusal(sender.alive):
+                self._count("gossip_incompatible", 1)
+                answer = ErrorMessage(refusal)
             case PushPull():
                 self._roster.check_versions(message.members)
                 self._count("gossip_whole", 1)
@@ -112,6 +115,10 @@ class TcpExchanges:
             case _:
                 raise wire.malformed("a message that does not begin an exchange")
         return None if answer is None else self.seal(answer, cipher)
+
+    def _join_refusal(self, sender: Alive) -> str | None:
+        """Return why a member may not join, or None. A switch lists itself first in its state."""
+        return self._settings.join_refusal(sender.node, sender.meta)
 
     def done(self, stream_id: int, message: Message | None, now: float) -> None:
         """Handle the result of an exchange; see `Core.stream_done`. Raises Rejected."""

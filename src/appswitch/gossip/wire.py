@@ -61,7 +61,7 @@ class IndirectPing:
 class Ack:
     """The answer to a ping, sent by its target or forwarded after an indirect ping.
 
-    In a direct answer by UDP, `payload` is the target's checksum (checksums.py). Releases up to 0.4.0 ignore it.
+    In a direct answer by UDP, `payload` is the target's checksum (checksums.py).
     """
 
     seq: int

@@ -1,8 +1,8 @@
 """Writes and verifies the header of a TCP connection between hosts: the client's identity, valid once for one listener.
 
 It is a PROXY header with four custom fields: the proof, which names the target (instance, epoch) and the writer
-(sender, counter, key); the client's tags; its other attributes, which 0.1.0 neither writes nor reads; and
-last, an HMAC of all preceding bytes. Replays are detected without clocks: the server's host chooses a random epoch when
+(sender, counter, key); the client's tags; its other attributes; and last,
+an HMAC of all preceding bytes. Replays are detected without clocks: the server's host chooses a random epoch when
 it opens the listener, and remembers the counters that it has seen since. An *instance* is one listener of a service,
 and its *row* is its entry in the service table. A `Party` describes the client to the policy.
 """
@@ -50,7 +50,7 @@ class Header(NamedTuple):
     epoch: bytes
     sender: bytes
     counter: int
-    party: Party | None = None
+    party: Party
 
 
 class Sender:
@@ -70,7 +70,7 @@ class Sender:
         server: bytes,
         server_port: int,
         tags: Tags,
-        party: Party | None = None,
+        party: Party,
     ) -> bytes:
         """Return the next header for a connection to the instance `row`."""
         count = self._counters.get(row.epoch, 0) + 1
@@ -87,8 +87,7 @@ def encode(header: Header, ring: KeyRing) -> bytes:
     client, client_port, server, server_port, tags, instance, epoch, sender, counter, party = header
     key = ring.first
     proof = _PROOF_FIELD.pack(_PROOF, _PROOF_VALUE.size, instance, epoch, sender, counter, key.id)
-    party_field = b"" if party is None else proxy2.field(_PARTY, party_bytes(party))
-    fields = b"".join((proof, _tags_field(tags), party_field, _EMPTY_MAC_FIELD))
+    fields = b"".join((proof, _tags_field(tags), proxy2.field(_PARTY, party_bytes(party)), _EMPTY_MAC_FIELD))
     data = proxy2.encode(client, client_port, server, server_port, fields)[:-MAC_SIZE]
     return data + key.mac(data)
 
@@ -102,7 +101,7 @@ def pattern(
     instance: int,
     epoch: bytes,
     sender: bytes,
-    party: Party | None = None,
+    party: Party,
 ) -> bytes:
     """Return a template for one client's headers to one instance: no MAC, and 0 as client port and counter."""
     return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0, party), ring)[:-MAC_SIZE]
@@ -131,7 +130,7 @@ def verify(
             if party_value is not None:
                 raise MalformedHeader("two fields with the client's attributes")
             party_value = value
-    if proof is None or tags is None:
+    if proof is None or tags is None or party_value is None:
         raise MalformedHeader("a PROXY header without an identity")
     kind, mac = fields[-1]
     length = proxy2.size(data)
@@ -141,7 +140,7 @@ def verify(
     if not ring.is_authentic(key_id, data[: length - MAC_SIZE], mac):
         raise Unauthenticated("the header is not authenticated by a key of this cluster")
     pairs = parse_tags(tags)
-    party = None if party_value is None else parse_party(party_value, pairs)
+    party = parse_party(party_value, pairs)
     header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
     is_engine_address = engine_namespace is not None and engine_namespace.attachment(server) is not None
     private = engine_namespace is not None and engine_namespace.private and is_loopback(server)

@@ -10,7 +10,7 @@
     source, destination             16 each, as in the table, except for loopback (scoped_loopback.py)
     ports                           2 each
     tags                            a length of 2 bytes, then the client's tags, in datagrams from the client
-    party                           likewise, in version 2 only: its other attributes, for hosts that support policies
+    party                           likewise, in version 2 only: its other attributes; replies have version 1
 
 ASK asks a host which of its programs would receive such datagrams; its payload is an 8-byte number. TELL repeats that
 payload and adds one byte: DATA (with the receiver in `instance`), NOBODY or DENIED. A DATA or ANSWER datagram that is

@@ -1,8 +1,7 @@
 """Writes loopback addresses for the datagrams between hosts, where each must say whose loopback it is.
 
 A scoped address has 16 bytes: the prefix febf, ten bytes of the SHA-256 of the virtual IP (the *scope*), and the last
-four bytes of the loopback address. It is link-local, so it is nobody's virtual IP, and hosts up to 0.4.0 answer that
-they have no receiver.
+four bytes of the loopback address. It is link-local, so it is nobody's virtual IP.
 """
 
 import hashlib

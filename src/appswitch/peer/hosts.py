@@ -88,7 +88,7 @@ class Hosts:
         return self.ring is not None and bool(row.real[0] and row.epoch)
 
     def header(
-        self, row: Service, client: tuple[bytes, int], server: tuple[bytes, int], tags: Tags, party: Party | None = None
+        self, row: Service, client: tuple[bytes, int], server: tuple[bytes, int], tags: Tags, party: Party
     ) -> bytes:
         """Return the next header for this instance, for which `reaches` must be true."""
         assert self.ring is not None

@@ -15,9 +15,6 @@ from contextlib import suppress
 
 from appswitch.linux.sockets import held_sockets
 
-#: Version 0.8.0 wrote this in place of the inode's number. Its connections may outlast an upgrade.
-_ANY_INODE = 0
-
 
 def put(fd: int, label: str) -> None:
     """Mark a socket that this process's user owns."""
@@ -32,7 +29,7 @@ def find(inodes: Collection[int], labels: Collection[str]) -> set[int]:
 
     def check(inode: int, fd: int) -> None:
         status = os.fstat(fd)
-        if status.st_mtime in checksums and status.st_atime in (inode, _ANY_INODE):
+        if status.st_mtime in checksums and status.st_atime == inode:
             found.add(inode)
 
     held_sockets.for_each(inodes, check)

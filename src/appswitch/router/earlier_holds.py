@@ -15,7 +15,6 @@ from typing import Any
 
 import msgpack
 
-from appswitch.gossip import queries, tags
 from appswitch.gossip.member import Member
 from appswitch.gossip.sockets import STREAM_ERRORS
 from appswitch.model import holds
@@ -25,7 +24,6 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.router")
 
-#: Releases up to 0.7.0 take this for a control request, and refuse it.
 QUESTION = b'{"holds": 1}'
 #: The number of members that are asked, and the seconds that each may take.
 _MAX_ASKED = 4
@@ -83,7 +81,7 @@ class EarlierHolds:
         while not self._members.others():
             self._has_new_member.clear()
             await self._has_new_member.wait()
-        others = [each for each in self._members.others() if tags.includes(each.meta, queries.TAG)]
+        others = self._members.others()
         await asyncio.gather(*map(self._ask, random.sample(others, min(len(others), _MAX_ASKED))))
         self._is_done.set()
 

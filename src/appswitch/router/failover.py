@@ -123,7 +123,7 @@ class Failover:
     async def _from_singletons(self, sockets: Sequence[ConnectedSocket], host: str, labels: set[str]) -> set[int]:
         """Return the inodes of the sockets whose client was one of these singletons on `host`.
 
-        Those of the kernel generator and of earlier versions have no mark, so only their client's address is known.
+        Those of the kernel generator have no mark, so only their client's address is known.
         """
         inodes = {each.cookie: each.inode for each in sockets}
         ends = [end for end in ends_among(self._run_dir, self._sockets, set(inodes)) if end.kind == REMOTE]

@@ -12,13 +12,14 @@ import pwd
 import stat
 from contextlib import closing, suppress
 
+from appswitch.cluster import member_list
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.gossip import queries, tags
 from appswitch.gossip.member import Member
 from appswitch.gossip.node import Node
 from appswitch.gossip.sockets import STREAM_ERRORS
+from appswitch.model.cluster import host_release
 from appswitch.router import other_hosts
 from appswitch.router.extension import ClusterSecurity
 
@@ -57,8 +58,8 @@ class HostQueries:
         """Send one request to `member` on behalf of the user `uid`. Return its reply, or an error reply."""
         if member is None or not member.reachable:
             return _unreachable_reply("it has failed or left: see `appswitch members`")
-        if not tags.includes(member.meta, queries.TAG):
-            return _error_reply("its version does not answer other hosts: run the command there, or upgrade it")
+        if host_release.incompatible({member.name: member_list.release_of(member)}):
+            return _error_reply("it runs an incompatible release: see `appswitch members`")
         try:
             needs_admin = request.get("op") in other_hosts.ADMIN_OPERATIONS
             signature = self._security.sign_request(member.name, uid, request) if needs_admin else None

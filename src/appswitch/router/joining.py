@@ -14,7 +14,8 @@ from dataclasses import dataclass
 from typing import Any
 
 from appswitch.gossip.node import Node
-from appswitch.gossip.refused import GossipRefused, NameTaken, TooLarge
+from appswitch.gossip.refused import Declined, GossipRefused, NameTaken, TooLarge
+from appswitch.model.cluster import host_release
 from appswitch.model.secure import tunnel
 from appswitch.router.extension import ClusterNetwork
 from appswitch.router.members import Members
@@ -70,6 +71,12 @@ class ClusterJoiner:
         try:
             if await self._contact(seeds, retry=in_tunnel and not rejoin and not silent_address):
                 self._replication.announce()
+                others = {member.name for member in self._members.others()}
+                refused = {name: number for name, number in self._replication.incompatible.items() if name in others}
+                if refused and not rejoin:
+                    raise JoinError(f"this host cannot join, because {'; '.join(host_release.refusals(refused))}")
+                if refused and refused.keys() == others:
+                    return  # the gate stays closed until a compatible member answers
                 if (problem := await self._gate.require(started_at)) is not None:
                     raise JoinError(f"a member must enforce the cluster's policy, but this host {problem}")
         except Unreachable:
@@ -127,7 +134,7 @@ async def join(node: Node, seeds: list[Address], name: str, timeout: float = JOI
         raise JoinError(
             f"the name {name} is taken by the host at {taken.address}: choose another with --node-name"
         ) from None
-    except TooLarge as refused:
+    except (TooLarge, Declined) as refused:
         raise JoinError(f"this host cannot join: {refused}") from None
     except GossipRefused as refused:
         raise JoinError(

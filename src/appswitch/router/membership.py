@@ -4,9 +4,7 @@
 hosts have certificates, and a join token's `pin` is the hash of the authority's certificate.
 
 A host remembers up to 16 members as seeds. It keeps trying them for as long as it is alone, and otherwise for a day.
-Its `peers` and the `missing` hosts are tried without a time limit (retries.py).
-Versions up to 0.2.0 refuse a secure member's file, so that none of them runs that host without the tunnel.
-"""
+Its `peers` and the `missing` hosts are tried without a time limit (retries.py)."""
 
 import hashlib
 import json
@@ -26,8 +24,8 @@ from appswitch.linux.network import addresses
 
 GOSSIP_PORT = 7942
 DEFAULT_TIMINGS = "lan"
-#: A secure member's file has this key in place of "seeds". Versions up to 0.2.0 therefore refuse the file, instead of
-#: joining the other hosts without the tunnel.
+#: A secure member's file has this key in place of "seeds". A reader that knows no secure clusters therefore refuses
+#: the file, instead of joining the other hosts without the tunnel.
 _SECURE_SEEDS = "secure_seeds"
 _MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid")
 #: The limits on the saved seeds and members, from which a restarted host learns of the others.
@@ -101,10 +99,8 @@ class Membership:
     tunnel_ports: str = ""
     #: The `machine_digest` of the machine that got that identity.
     machine: str = field(default="", compare=False)
-    #: The hosts that have failed over a day ago. Versions up to 0.5.0 neither read nor write them.
+    #: The hosts that have failed over a day ago.
     missing: tuple[Peer, ...] = field(default=(), compare=False)
-    #: True if this was read from a secure member's file of 0.3.0, which 0.2.0 would accept. It is not saved.
-    needs_migration: bool = field(default=False, compare=False)
 
     @property
     def needs_certificate(self) -> bool:
@@ -127,16 +123,16 @@ class Membership:
     def document(self) -> dict[str, Any]:
         """Return the JSON form, which is saved in the file and sent to the router."""
         nested = {"ring": self.ring.document(), "serf": self.serf and self.serf.document()}
-        return {item.name: getattr(self, item.name) for item in fields(self) if item.name != "needs_migration"} | nested
+        return {item.name: getattr(self, item.name) for item in fields(self)} | nested
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> Membership:
-        """Parse the JSON form, or raise KeyError, TypeError or ValueError. Only builds before 0.1.0 wrote "secret"."""
+        """Parse the JSON form, or raise KeyError, TypeError or ValueError."""
         ports = document["port_range"]
         return cls(
             str(document["name"]),
             str(document["label"]),
-            Ring.of(document["ring"]) if "ring" in document else Ring.initial(bytes.fromhex(document["secret"])),
+            Ring.of(document["ring"]),
             str(document["interface"]),
             str(document["advertise"]),
             (int(ports[0]), int(ports[1])) if ports else None,
@@ -221,8 +217,7 @@ def load(path: str) -> Membership | None:
 def _from_file(document: Any) -> Membership:
     if _SECURE_SEEDS in document:
         return Membership.of(document | {"seeds": document[_SECURE_SEEDS], "secure": True})
-    membership = Membership.of(document)
-    return replace(membership, needs_migration=membership.secure)
+    return Membership.of(document)
 
 
 def save(path: str, membership: Membership) -> None:

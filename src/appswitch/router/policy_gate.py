@@ -158,6 +158,7 @@ class PolicyGate:
         peers = [
             PeerVersion(heads[host].current if host in heads else None, policy_heads.is_syncing(self._table, host))
             for host in self._replication.known_hosts()
+            if host not in self._replication.incompatible
         ]
         current = own_head.current if own_head.cluster == self._cluster else None
         return is_synced(current, peers, tried_all=self._tried_all_seeds)
@@ -169,9 +170,14 @@ class PolicyGate:
         with suppress(TimeoutError):
             async with asyncio.timeout(CONTACT_TIMEOUT):
                 await self._contacted.wait()
-            if self._is_founding or self._replication.has_merged:
+            if self._is_founding or self._has_compatible_peer():
                 async with asyncio.timeout_at(self._deadline):
                     await self._done.wait()
+
+    def _has_compatible_peer(self) -> bool:
+        """Return whether a member has answered, unless all that have are incompatible."""
+        known, refused = set(self._replication.known_hosts()), self._replication.incompatible.keys()
+        return self._replication.has_merged and not (known and known <= refused)
 
     async def require(self, started_at: float) -> str | None:
         """Wait until the policy is synced. `SYNC_TIMEOUT` seconds after `started_at` (loop time), return why not."""

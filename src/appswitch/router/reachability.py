@@ -21,7 +21,6 @@ from ipaddress import ip_address
 
 from appswitch.channel import messages
 from appswitch.control import wire
-from appswitch.gossip import tags
 from appswitch.gossip.member import Member
 from appswitch.gossip.sockets import STREAM_ERRORS
 from appswitch.model.switch_health import behind_nat
@@ -32,8 +31,6 @@ from appswitch.router.own_address import OwnAddress
 
 log = logging.getLogger("appswitch.router")
 
-#: The tag in the metadata of members that connect back. Versions up to 0.6.0 do not.
-TAG = {"reach": "1"}
 MARKER = b"reach "
 #: Seconds for the handshake, in which Linux sends the SYN at least three times.
 _HANDSHAKE_TIMEOUT = 3.5
@@ -69,14 +66,14 @@ class Reachability:
 
     async def check(self, seeds: Sequence[Address] = ()) -> None:
         """Ask one member. Prefer the reporter and then a seed, because another one may be behind the same NAT."""
-        capable = [member for member in self._members.others() if tags.includes(member.meta, TAG)]
-        reporters = [member for member in capable if member.name == self._reporter]
+        others = self._members.others()
+        reporters = [member for member in others if member.name == self._reporter]
         if not reporters:
             self._set_problem("")
-        if not capable or not self._own_address.here.bind:
+        if not others or not self._own_address.here.bind:
             return
-        at_seeds = [member for member in capable if (member.address, member.port) in seeds]
-        member = random.choice(reporters or at_seeds or capable)
+        at_seeds = [member for member in others if (member.address, member.port) in seeds]
+        member = random.choice(reporters or at_seeds or others)
         local = self._members.node.local
         with suppress(*STREAM_ERRORS, wire.MalformedMessage, ValueError):
             match await self._ask(member, local):

@@ -14,12 +14,14 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from appswitch.cluster import member_list
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.repair import Repair
 from appswitch.cluster.wire import MalformedUpdate
 from appswitch.gossip import sync_messages, tags
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.node import Node
+from appswitch.model.cluster import host_release
 from appswitch.table.cluster import poke
 
 log = logging.getLogger("appswitch.router")
@@ -54,6 +56,8 @@ class Replication:
         self._retrying = False
         #: Whether another member's state has been received.
         self.has_merged = False
+        #: The release numbers of the members that are incompatible (`host_release`), by name.
+        self.incompatible: dict[str, int] = {}
         #: Called after received rows have been written.
         self.on_written: Callable[[], None] = lambda: None
         #: Called with the keys of local changes. It returns further keys that other hosts must get along with them.
@@ -195,6 +199,7 @@ class Replication:
 
     def member_changed(self, member: Member, event: MemberEvent) -> None:
         log.info(_MEMBER_LINES[event], member.name, member.address)
+        self._judge_release(member)
         if event is MemberEvent.JOINED:
             self._mirror.alive(member.name)
             if tags.includes(member.meta, sync_messages.TAG):  # otherwise the member has no rows
@@ -204,6 +209,15 @@ class Replication:
             self._repair.gone(member.name)
         self._after_receive()
         self._on_member_change(member, event)
+
+    def _judge_release(self, member: Member) -> None:
+        """Refuse an incompatible member, and accept it again when it has been upgraded."""
+        refused = host_release.incompatible({member.name: member_list.release_of(member)})
+        if refused and member.name not in self.incompatible:
+            log.warning("%s", *host_release.refusals(refused))
+        self.incompatible.pop(member.name, None)
+        self.incompatible |= refused
+        self._mirror.set_refused(member.name, is_refused=bool(refused))
 
     def _on_malformed(self, error: Exception) -> None:
         self._count_refusal()

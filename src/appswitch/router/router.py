@@ -20,20 +20,21 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
-from appswitch import __version__
+from appswitch import __version__, previous_release, release
 from appswitch.channel import codec, messages, ping
 from appswitch.channel.codec import Message
 from appswitch.channel.shortage import ShortageRecovery
-from appswitch.cluster.member_list import SERF, VERSION
+from appswitch.cluster.member_list import SERF
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.gossip import queries, sync_messages, tags
+from appswitch.gossip import sync_messages, tags
 from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.gossip.node import Node
 from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.linux.process import vitals
+from appswitch.model.cluster import host_release
 from appswitch.router import earlier_holds, membership, native_ports, reachability
 from appswitch.router.cluster_keys import ClusterKeys
 from appswitch.router.extension import ClusterSecurity, SecurityContext
@@ -188,6 +189,7 @@ class Router:
                 label=settings.label,
                 keys=self._keys.gossip_keys(),
                 admits=self._security.admits,
+                join_refusal=_join_refusal,
                 is_restarting=lambda name: self._table.records.get(UPGRADING, "", name) is True,
                 meta=self._meta(),
                 timings=_TIMINGS[settings.timings],
@@ -262,9 +264,10 @@ class Router:
             await self._members.node.leave(_LEAVE_TIMEOUT)
 
     def _meta(self) -> bytes:
-        """Return the tags that gossip advertises for this host: its version, features and Serf port."""
+        """Return the tags that gossip advertises for this host: its release, its features and its Serf port."""
         serf = {PORT_TAG: str(self._serf.port)} if self._serf else {}
-        return tags.pack({VERSION: __version__} | sync_messages.TAG | queries.TAG | reachability.TAG | serf)
+        own_release = {host_release.VERSION_TAG: __version__, host_release.NUMBER_TAG: str(release.NUMBER)}
+        return tags.pack(own_release | sync_messages.TAG | previous_release.GOSSIP_TAGS | serf)
 
     def _create_serf_member(self) -> SerfMember | None:
         settings = self._settings
@@ -504,6 +507,17 @@ class Router:
     def _write_members(self) -> None:
         self._is_write_scheduled = False
         self._members.write(self._serf.node.members() if self._serf is not None else ())
+        with contextlib.suppress(OSError):  # the table is full: the next call retries
+            self._table.policy.set_refused_hosts(self._replication.incompatible)
+
+
+def _join_refusal(name: str, meta: bytes) -> str | None:
+    """Return why a host with this gossip metadata may not join, or None."""
+    if not (refused := host_release.incompatible({name: host_release.number_in(tags.unpack(meta))})):
+        return None
+    refusal = host_release.join_refusal(name, refused[name])
+    log.warning("refused a join: %s", refusal)
+    return refusal
 
 
 def run(

@@ -1,6 +1,6 @@
 """Gives this host's programs their instance addresses (`model.instance_address`), and writes those to the table."""
 
-from appswitch.model import capabilities, instance_address
+from appswitch.model import instance_address
 from appswitch.model.address import unpack
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.switch.registry import ProgramEntry, Registry
@@ -42,7 +42,7 @@ def assign(table: Table, registry: Registry, entry: ProgramEntry) -> None:
 def assign_to_new(table: Table, registry: Registry, entry: ProgramEntry) -> None:
     """Like `assign`, for a program that has not started yet, and so can still see its hostname's address itself."""
     assign(table, registry, entry)
-    if entry.hostname_address and _may_announce(table):
+    if entry.hostname_address:
         entry.own_address = unpack(instance_address.in_family_of(entry.identity.vip, entry.hostname_address))
 
 
@@ -60,12 +60,6 @@ def _of_container(entry: ProgramEntry, siblings: list[ProgramEntry]) -> bytes:
         each for each in siblings if each.container and each.container.engine_namespace == container.engine_namespace
     )
     return next((each.instance_address for each in beside), b"")
-
-
-def _may_announce(table: Table) -> bool:
-    """Return whether a program may announce its hostname's address, which version 0.4.0 and earlier cannot reach."""
-    members = (name for name, member in table.members().items() if not member["own"] and table.relay(name))
-    return all(capabilities.INSTANCES in table.policy.capabilities(name) for name in members)
 
 
 def publish(table: Table, entry: ProgramEntry) -> None:
@@ -87,8 +81,6 @@ def withdraw(table: Table, entry: ProgramEntry) -> None:
 
 def restore(table: Table, registry: Registry) -> list[ProgramEntry]:
     """Bring the table up to date after a restart or an upgrade. Return the programs that had no addresses before."""
-    for index in (table.instances, table.instance_addresses, table.host_addresses):
-        index.reindex()
     for record in table.records.of_kind(INSTANCE):
         if not record.host and int(record.key) not in registry.entries:
             table.records.put(INSTANCE, record.key, None)

@@ -24,7 +24,7 @@ from appswitch.table.cluster.records import Records
 from appswitch.table.cluster.trust import TrustTable
 from appswitch.table.codec import pack, unpack
 from appswitch.table.containers import engine_namespaces
-from appswitch.table.policy import CAPABILITIES, USERS, PolicyTable
+from appswitch.table.policy import PRESENT, USERS, PolicyTable
 from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: The kind of the records in which a host of a secure cluster reports a claim whose program was stopped on purpose.
@@ -56,7 +56,7 @@ class HoldTable:
         self._claims = claims
         self._policy = policy
         self._trust = trust
-        self._database = storage.open_optional(b"holds")
+        self._database = storage.open(b"holds")
         #: Set when a hold is written that expires first. The table clears it after waking the supervisor.
         self.has_new_deadline = False
         claims.on_begun = self._on_claim_begun
@@ -79,8 +79,6 @@ class HoldTable:
         return self._find(_BY_TIME)
 
     def addresses(self, txn: Any) -> list[bytes]:
-        if self._database is None:
-            return []
         return [key[1:17] for key, _ in with_prefix(txn, self._database, _BY_ADDRESS)]  # 16 bytes follow the prefix
 
     def next_expiry(self) -> float | None:
@@ -93,8 +91,6 @@ class HoldTable:
             return self._rules(txn)
 
     def _find(self, prefix: bytes) -> list[Hold]:
-        if self._database is None:
-            return []
         with self._storage.begin() as txn:
             return list(self._each(prefix, txn))
 
@@ -109,7 +105,7 @@ class HoldTable:
         return None if value is None else Hold.of(unpack(value))
 
     def _rules(self, txn: Any) -> HoldRules | None:
-        if self._database is None or (text := txn.get(_RANGE, db=self._database)) is None:
+        if (text := txn.get(_RANGE, db=self._database)) is None:
             return None
         return HoldRules(IPv4Network(text.decode()), self._claims.own_name(txn), self._trust.authority() is not None)
 
@@ -145,7 +141,7 @@ class HoldTable:
 
         def is_denied(hold: Hold) -> bool:
             host = hold.claim.host
-            is_absent = bool(host) and self._records.get(USERS, CAPABILITIES, host) is None
+            is_absent = bool(host) and self._records.get(USERS, PRESENT, host) is None
             return self._is_denied(hold.claim, for_any_user if is_absent else owners)
 
         self.end(is_denied)

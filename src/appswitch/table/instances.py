@@ -66,7 +66,7 @@ def listing(table: Table, name: str, vip: bytes, service: tuple[int, int] | None
     """Return a DNS name and an address for each program with this name or hostname that serves other programs.
 
     `service` is a protocol and a port that it must serve. Unhealthy instances are listed, so that they can be monitored
-    or form a quorum. Those of version 0.4.0 or earlier have no address, so the virtual IP is listed for them.
+    or form a quorum. The virtual IP is listed for those that have no address of their own.
     """
     claims = table.claims(vip)
     claimants = {(claim.host, claim.uid) for claim in claims if claim.name == name}

@@ -39,12 +39,10 @@ class OwnPorts:
 
     def __init__(self, storage: TableStorage) -> None:
         self._storage = storage
-        self._database = storage.open_optional(b"own ports")
+        self._database = storage.open(b"own ports")
 
     def get(self, program: Identity, port: int) -> PortUse | None:
         """Return the use of a port at the program's virtual IP, unless another copy has left it there."""
-        if self._database is None:
-            return None
         with self._storage.begin() as txn:
             copy = _copy_of(program)
             return self._get(program.vip, port, copy, txn) or self._get(program.vip, _EVERY_PORT, copy, txn)

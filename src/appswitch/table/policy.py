@@ -12,7 +12,6 @@ from typing import Any
 
 import msgpack
 
-from appswitch.model import capabilities
 from appswitch.model.identity import Claim
 from appswitch.model.policy.owners import NO_OWNERS, Owner, Owners
 from appswitch.model.policy.party import Party
@@ -25,18 +24,16 @@ from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: The kind of record that maps a host's user IDs to names.
 USERS = "users"
-#: The key, among USERS, of a host's capabilities. 0.2.0 takes any value there to mean that the host knows policies.
-#: With one record for both, a host is never mistaken for 0.2.0 while its records arrive or await its policy sync.
-CAPABILITIES = ""
+#: The key, among USERS, of a record that every host has. Without it, that host's users are unknown.
+PRESENT = ""
 #: A kind for `changes`: established connections must be checked against the policy again.
 CUT = "policy-cut"
 #: Keys of the database. "head" holds [transaction ID, title, default action, line of the default].
 _HEAD, _RULES = b"head", b"rules"
-#: Version 0.2.0 ignores these. "owners" holds [title, virtual range, entries]. The prefix precedes an address.
+#: "owners" holds [title, virtual range, entries]. The prefix precedes an address.
 _OWNERS, _HELD_PREFIX = b"owners", b"owners-held/"
-#: The title of the last policy that was compiled by a version that knows `domain`: 0.4.0 or later.
-_WITH_DOMAINS = b"with-domains"
 _ADOPTED_FROM = b"adopted-from"
+_REFUSED_HOSTS = b"refused-hosts"
 
 
 class PolicyTable:
@@ -61,7 +58,7 @@ class PolicyTable:
                     _, title, *default = unpack(head)
                     policy = Policy(title, RuleIndex(txn.get(_RULES, db=self.database)), *default)
                 policy = policy and policy._replace(owners=self._read_owners(txn))
-                self._access = Access(policy, self._host(txn), cache(self._user_name), cache(self.capabilities))
+                self._access = Access(policy, self._host(txn), cache(self._user_name), self._refused_hosts(txn))
                 self._access_generation, self._head = generation, head
         return self._access
 
@@ -72,12 +69,6 @@ class PolicyTable:
             if generation != self._owners_generation:
                 self._owners, self._owners_generation = self._read_owners(txn), generation
         return self._owners
-
-    def is_outdated(self) -> bool:
-        """Return whether the policy was stored, before an upgrade, by a release that ignores owners or domains."""
-        with self._storage.begin() as txn:
-            head, compiled_title = txn.get(_HEAD, db=self.database), txn.get(_WITH_DOMAINS, db=self.database)
-        return head is not None and compiled_title != pack(unpack(head)[1])
 
     def adopted_from(self) -> str | None:
         """Return the ID of the policy that adopted programs last ran under, or "" if there was none.
@@ -92,6 +83,19 @@ class PolicyTable:
         with self._storage.transaction() as txn:
             put_or_delete(txn, self.database, _ADOPTED_FROM, None if id_ is None else pack(id_))
 
+    def set_refused_hosts(self, hosts: Collection[str]) -> None:
+        """Deny the clients of these hosts, whose releases are incompatible. Raises OSError if the disk is full."""
+        with self._storage.begin() as txn:
+            if self._refused_hosts(txn) == set(hosts):
+                return
+        with self._storage.transaction() as txn:
+            txn.put(_REFUSED_HOSTS, pack(list(hosts)), db=self.database)
+            self._generations.all_changed(txn)
+
+    def _refused_hosts(self, txn: Any) -> frozenset[str]:
+        packed = txn.get(_REFUSED_HOSTS, db=self.database)
+        return frozenset(() if packed is None else unpack(packed))
+
     def claimant(self, host: str, uid: int) -> Party:
         """Return the party that owners check for a user of a host ("" for this one)."""
         return Party(uid=uid, user=self._user_name(host, uid), host=host or self.host())
@@ -104,7 +108,6 @@ class PolicyTable:
     def put(self, title: str, rules: bytes, default: str, default_line: int, owners: Owners = NO_OWNERS) -> bool:
         """Enforce `rules`, from `compile_rules`. Return False if unchanged. Raises OSError if the disk is full."""
         with self._storage.transaction() as txn:
-            txn.put(_WITH_DOMAINS, pack(title), db=self.database)
             if not self._put_owners(title, owners, txn) and txn.get(_RULES, db=self.database) == rules:
                 _, *head = unpack(txn.get(_HEAD, db=self.database))
                 if head == [title, default, default_line]:
@@ -120,9 +123,6 @@ class PolicyTable:
     def _user_name(self, host: str, uid: int) -> str | None:
         name = self._records.get(USERS, str(uid), host)
         return name if isinstance(name, str) else None
-
-    def capabilities(self, host: str) -> Collection[str]:
-        return capabilities.of_host(self._records.get(USERS, CAPABILITIES, host)) if host else capabilities.CURRENT
 
     def _read_owners(self, txn: Any) -> Owners:
         """Return the owners. The same object is returned until the entries or the held addresses change."""

@@ -51,13 +51,6 @@ class TableStorage:
         """Open a named database. A writer creates it if it is missing."""
         return self._env.open_db(name, create=not self._readonly)
 
-    def open_optional(self, name: bytes) -> Any:
-        """Open a database that some releases lack. Return None to a reader until a writer has created it."""
-        try:
-            return self.open(name)
-        except lmdb.NotFoundError:
-            return None
-
     @contextmanager
     def transaction(self) -> Iterator[Any]:
         """Yield a write transaction. Raises OSError, changing nothing, if the disk is full."""

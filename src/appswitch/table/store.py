@@ -469,6 +469,7 @@ class Table:
             self.set_relay(host, None)
             self.records.apply(host, dict.fromkeys(self.records.of_host(host)))
         self.set_members(dict.fromkeys(self.members()))
+        self.policy.set_refused_hosts(())
         self.set_own_name("")
         self.trust.put(None, {})
         self.reservations.write(dict.fromkeys(self.reservations.all()))

@@ -165,15 +165,11 @@ def test_a_malformed_record_of_another_host_is_ignored(tmp_path: Path, value: ob
         assert table.engine_namespaces.under(bytes(16)) == []
 
 
-def test_records_are_found_until_they_go_also_those_that_a_released_version_stored(tmp_path: Path) -> None:
+def test_records_are_found_until_they_go(tmp_path: Path) -> None:
     far = EngineNamespace(1, "db.shop", pack("100.64.1.1"), (), (FRONT._replace(routed=True),), (3,), ("db",), pod=True)
     name = engine_namespaces.KIND, "1"
     with closing(store.Table(str(tmp_path / "table"))) as table:
-        index = table.records.on_change.pop(engine_namespaces.KIND)
         table.records.apply("far", {name: packed(far.value())})
-        table.records.on_change[engine_namespaces.KIND] = index
-        assert table.engine_namespaces.with_alias("db") == []
-        table.engine_namespaces.reindex()
         assert (
             table.engine_namespaces.with_alias("db")
             == [table.engine_namespaces.at(pack(FRONT.address), None)]

@@ -28,10 +28,6 @@ def _arguments(argv: Sequence[str]) -> list[str]:
     return []
 
 
-def _is_released(argv: Sequence[str]) -> bool:
-    return any("/released-" in str(word) for word in argv)
-
-
 class Secure(Setting):
     """Every new cluster has certificates and a WireGuard tunnel."""
 
@@ -82,7 +78,7 @@ class Owners(Setting):
 
     def command(self, switch: Switch, argv: Sequence[str]) -> Sequence[str]:
         match _arguments(argv):
-            case ["policy", "apply", file, *_] if Path(file).is_file() and not _is_released(argv):
+            case ["policy", "apply", file, *_] if Path(file).is_file():
                 self._add_owners(Path(file))
         return argv
 
@@ -96,7 +92,7 @@ class Owners(Setting):
 
     def after_up(self, switch: Switch) -> None:
         is_alone = len(switch.ask("members")) <= 1 and switch.ask("status").get("policy", {}).get("synced")
-        if is_alone and not self.affects(switch) and not _is_released(switch.command_line([])):
+        if is_alone and not self.affects(switch):
             policies.apply(switch, "")
 
     def affects(self, switch: Switch) -> bool:

@@ -23,6 +23,7 @@ from appswitch.linux.process import procmem
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.model.cluster.node import LocalNode
+from appswitch.model.policy.party import Party
 from appswitch.table.connections.ends import SocketRecord
 from appswitch.trap import core_support
 from appswitch.trap.answering.waiting_calls import WaitingCall
@@ -145,7 +146,7 @@ def play_headers(bench, rng):
         [listener] = worker.listeners._by_cookie.values()
         row, client = listener.row, pack(rng.choice(("100.64.9.9", "fd00::9")))
         for port in range(1, 10):
-            header = sender.write(worker.hosts.ring, row, client, port, row.vip, row.port, ())
+            header = sender.write(worker.hosts.ring, row, client, port, row.vip, row.port, (), Party("", client))
             assert [lets_in(listener, data) for data in (damaged(rng, header), header, header)] == [False, True, False]
         worker.listeners.real_ports.renew_epoch(listener)
         assert not lets_in(listener, header), "of the epoch before, whose counters are forgotten"

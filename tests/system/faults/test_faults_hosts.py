@@ -9,7 +9,6 @@ from appswitch.control.requests import ClearFaults
 from support import modes
 from support.constants import environment_with
 from support.program import wait_until
-from support.released import Versions, use
 from system.faults.injecting import REFUSED, add, await_hits, check_health_command, clear
 from system.grants.world import GIT4, world
 from system.kernel.using import KERNEL, need_hooks
@@ -109,22 +108,6 @@ def test_an_upgrade_leaves_each_held_connect_with_its_own_fault(lab, program_on)
 
 
 @pytest.mark.extended
-def test_a_held_connect_survives_an_upgrade_from_a_release_that_saves_no_holds(
-    hosts, program_on, appswitch_command, public
-):
-    [host] = hosts(1)
-    use(host, Versions(appswitch_command, public, "0.5.0").released)
-    host.up()
-    client = program_on(host, "web")
-    add(host, "localhost:80", "hang")
-    client("serve(80); serve(81); sock, _ = begin_call('127.0.0.1', 80)")
-    use(host, appswitch_command)
-    host.up("--upgrade")
-    assert client("attempt('127.0.0.1', 81), is_silent(sock)") == ["ok", True]
-    assert (clear(host), client("finish(sock)")) == ([1], "ok")
-
-
-@pytest.mark.extended
 def test_a_health_command_meets_no_fault_under_the_kernel_generator(lab, program_on):
     need_hooks()
     check_health_command(lab[0], program_on, *KERNEL)
@@ -166,14 +149,3 @@ def test_other_users_may_only_list_and_a_restart_ends_all_faults(hosts):
     host.control("down", "--force", status=0)
     host.up()
     assert (len(host.ask("ps")), host.ask("status")["injected_faults"]) == (1, [])
-
-
-@pytest.mark.extended
-def test_an_older_switch_refuses_faults(hosts, appswitch_command, public):
-    [host] = hosts(1)
-    use(host, Versions(appswitch_command, public, "0.4.0").released)
-    host.up()
-    use(host, appswitch_command)
-    assert "too old for this command" in host.control("fault", "add", "--to=db", "--refuse", status=1).stderr
-    host.up("--upgrade")
-    assert add(host, "db")["state"] == "active"

@@ -19,7 +19,6 @@ from appswitch.router.host_queries import HostQueries
 from support.modes import ORDINARY_ID
 from support.policies import SERVE, apply, outcome
 from support.program import wait_until
-from support.released import Versions, use
 from system.flows.asking import flows, request
 
 pytestmark = pytest.mark.slow
@@ -86,12 +85,10 @@ def test_flows_and_events_of_all_hosts(hosts, program_on):
 
 
 @pytest.mark.extended
-def test_hosts_that_do_not_answer_are_reported(hosts, program_on, appswitch_command, public):
-    a, b, old = lab = hosts(3)
-    use(old, Versions(appswitch_command, public).released)
+def test_hosts_that_do_not_answer_are_reported(hosts, program_on):
+    a, b = lab = hosts(2)
     a.up("--node-interface", "eth0", "--node-name", "a")
-    for host, name in ((b, "b"), (old, "old")):
-        host.up("--join", a.token(), "--node-name", name)
+    b.up("--join", a.token(), "--node-name", "b")
     lab.await_members()
     program_on(b, "db")("l = listen(80)")
 
@@ -109,9 +106,8 @@ def test_hosts_that_do_not_answer_are_reported(hosts, program_on, appswitch_comm
     assert ask(drain)[0]["state"] == "draining"
 
     b.namespace.drop(f"ip saddr {a.address} ip protocol tcp")
-    silent, former = a.control("flows", "--all-hosts", status=0).stderr.splitlines()
+    [silent] = a.control("flows", "--all-hosts", status=0).stderr.splitlines()
     assert "host b is omitted: it does not answer" in silent
-    assert "host old is omitted: its version" in former
 
 
 @pytest.mark.security

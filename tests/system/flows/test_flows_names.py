@@ -107,7 +107,7 @@ def test_details_of_a_load_travel_apart_from_what_older_hosts_read():
 @pytest.mark.extended
 def test_a_host_of_the_last_release_exchanges_flows_and_traffic(hosts, program_on, appswitch_command, public):
     new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, "0.2.0").released)
+    use(old, Versions(appswitch_command, public).released)
     new.up("--node-interface", "eth0", "--node-name", "new", "--resolver", "127.0.0.1:1")
     old.up("--join", new.token(), "--node-name", "old")
     lab.await_members()

@@ -1,4 +1,4 @@
-"""Egress between today's version and 0.2.0, in both roles."""
+"""Egress between today's version and the previous release, in both roles."""
 
 import pytest
 
@@ -10,7 +10,6 @@ pytestmark = pytest.mark.extended
 
 
 @pytest.mark.parametrize("old", ["g1", "a"], ids=["old-gateway", "old-client"])
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_egress_with_a_released_host(appswitch_command, public, actor_on, old):
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")
@@ -18,7 +17,7 @@ def test_egress_with_a_released_host(appswitch_command, public, actor_on, old):
     actors = []
     try:
         host = getattr(edge, old)
-        released.use(host, released.Versions(appswitch_command, public, "0.2.0").released)
+        released.use(host, released.Versions(appswitch_command, public).released)
         edge.begin(g1=GATEWAY, a=("--egress", "gateway"))
         actors.append(client := actor_on(edge.a))
         client(SERVE + f"FAR = {OUTSIDE4!r}")

@@ -1,4 +1,4 @@
-"""Gateways that come late, die or are upgraded; and a host of the released version behind them."""
+"""Gateways that come late, die or are upgraded."""
 
 import os
 import signal
@@ -13,7 +13,7 @@ import pytest
 from appswitch.client import Client
 from support import released
 from support.program import wait_until
-from system.gateway.edge import GATEWAY, OUTSIDE4, SERVE, Edge, await_open, echoes
+from system.gateway.edge import GATEWAY, OUTSIDE4, Edge, await_open, echoes
 
 pytestmark = [pytest.mark.extended, pytest.mark.starts_first]
 
@@ -103,14 +103,13 @@ def test_open_connections_are_counted_over_former_and_killed_gateways(edge, publ
 
 @pytest.fixture
 def released_edge(lab, appswitch_command, public):
-    """A separate edge, whose gateway runs version 0.2.0."""
+    """A separate edge, whose gateway runs the previous release."""
     with closing(Edge(appswitch_command)) as edge:
-        released.use(edge.g1, released.Versions(appswitch_command, public, "0.2.0").released)
+        released.use(edge.g1, released.Versions(appswitch_command, public).released)
         edge.begin(g1=GATEWAY, a=())
         yield edge
 
 
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_upgrade_from_a_released_gateway_and_its_former_one(released_edge, publish, appswitch_command):
     edge, host = released_edge, released_edge.g1
     publish(edge.a, "shop", 443)  # only connections to other hosts stay in a gateway
@@ -167,14 +166,3 @@ def test_one_of_two_concurrent_claims_wins_on_all_hosts(edge, publish):
         wait_until(lambda host=host: clash in str(host.services("two")), host.describe)
     first.close()
     edge.await_word("two", 446)
-
-
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-def test_an_instance_on_a_host_of_the_released_version(edge, publish, actor_on, appswitch_command, public):
-    released.use(edge.b, released.Versions(appswitch_command, public).released)
-    edge.join("b")
-    actor_on(edge.b, "mixed", tags=["group=1"])(SERVE + "serve(80, 'old')")
-    publish(edge.a, "mixed", 447, "new", tags=["group=1"])
-    for word in ("old", "new"):
-        edge.await_word(word, 447)
-        edge.await_word(word, 447, kind=SOCK_DGRAM)

@@ -15,7 +15,6 @@ from system.grants.world import DENIED, EVIL, GIT4, OPEN, world
 pytestmark = pytest.mark.slow
 
 BY_DOMAIN = "default = 'deny'\n" + rule("allow", server="domain = 'git.test'")
-RELEASES = [None, "0.6.0"]
 
 
 def await_adoption_check(host):
@@ -24,31 +23,27 @@ def await_adoption_check(host):
         wait_until(lambda: table.policy.adopted_from() is None, host.describe)
 
 
-@pytest.mark.parametrize("release", RELEASES)
-def test_an_old_cut_is_not_repeated(appswitch_command, public, client_on, release):
+def test_an_old_cut_is_not_repeated(appswitch_command, client_on):
     with world(appswitch_command) as [host]:
-        if release:
-            use(host, Versions(appswitch_command, public, release).released)
         host.up()
         apply(host, BY_DOMAIN + rule("allow", "tag = 'role=admin'"), "--cut")
         api = client_on(host, name="api", options=["--tag=role=admin"])
         api(f"held = [connected('git.test', 7), connected({EVIL!r}, 7)]")
         host.cli("tag", "api", "role-")  # this applies to open connections only at the next cut
-        use(host, appswitch_command)
         host.cli("down", "--force")
         for options in ([], ["--upgrade"]):
             host.up(*options)
             await_adoption_check(host)
             assert api("[echoes(each) for each in held]") == OPEN
-        assert api(f"[reach({GIT4!r}), reach({EVIL!r})]") == [DENIED if release else OPEN, DENIED]
+        assert api(f"[reach({GIT4!r}), reach({EVIL!r})]") == [OPEN, DENIED]
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", [False, True], ids=["today", "released"])
 def test_a_missed_cut_spares_what_a_name_allows(appswitch_command, public, client_on, release):
     with world(appswitch_command, 2) as internet:
         one, two = internet
         if release:
-            use(two, Versions(appswitch_command, public, release).released)
+            use(two, Versions(appswitch_command, public).released)
         internet.up()
         api = client_on(two, name="api")
         api("held = [connected('git.test', 7), connected('git.test', 8), connected('evil.test', 7)]")
@@ -59,9 +54,8 @@ def test_a_missed_cut_spares_what_a_name_allows(appswitch_command, public, clien
         two.up()
         wait_until(lambda: api("echoes(held[1])") != "ok", two.describe)
         await_adoption_check(two)
-        # A release leaves no names, so the cut can only report the connections that one of them may allow.
-        assert api("[echoes(each) == 'ok' for each in held]") == [True, False, bool(release)]
-        assert ("may have been forgotten" in two.cli("logs")) == bool(release)
+        assert api("[echoes(each) == 'ok' for each in held]") == [True, False, False]
+        assert "may have been forgotten" not in two.cli("logs")
 
 
 def test_a_new_relay_does_not_repeat_the_cut_of_a_fault(appswitch_command, client_on):

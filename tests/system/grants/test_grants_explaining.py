@@ -2,9 +2,7 @@
 
 import pytest
 
-from support.policies import apply, rule
-from support.program import wait_until
-from support.released import Versions, use
+from support.policies import apply
 from system.grants.world import CDN, DENIED, EVIL, OPEN, UNKNOWN, world
 
 pytestmark = pytest.mark.slow
@@ -48,34 +46,13 @@ def test_a_suggested_list_has_an_address_that_was_used_before_its_lookup(interne
     assert f"{CDN}:7" not in entries
 
 
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-def test_a_suggested_policy_has_every_name_and_waits_for_old_members(appswitch_command, public, client_on):
-    versions = Versions(appswitch_command, public, "0.2.0")
-    with world(appswitch_command, 2) as internet:
-        new, old = internet
-        new.up("--node-interface", "eth0", "--node-name", "new", "--workers", "1")
+def test_a_suggested_policy_has_every_name(appswitch_command, client_on):
+    with world(appswitch_command, 1) as [new]:
+        new.up("--workers", "1")
         client = client_on(new, name="api")
         assert [client(f"reach({name!r})") for name in ("www.site.test", "shared.test")] == [OPEN, OPEN]
         text = new.cli("policy", "suggest")
         assert 'to = { domain = ["shared.test", "www.site.test"], port = 7, protocol = "tcp" }' in text
-
-        # The released version stores `domain` as an unknown key.
-        use(old, versions.released)
-        old.up("--join", new.token(), "--node-name", "old", "--workers", "1")
-        wait_until(lambda: len(new.members("alive")) == 2, new.describe)
-        refusal = apply(new, text, status=1).stderr
-        assert "the policy has domains, which these members are too old" in refusal
-        assert f'ip = "{CDN}"' in new.cli("policy", "suggest")
-        apply(old, rule("deny", server="domain = 7, port = 8") + rule("deny", server="domain = 'evil.test'"))
-        wait_until(lambda: "enforce the policy's domains (old)" in str(new.ask("status")["problems"]), new.describe)
-
-        use(old, versions.today)
-        assert "the running switch is too old to enforce domains" in apply(old, text, status=1).stderr
-        old.control("up", "--upgrade", status=0)
-        wait_until(lambda: "too old" not in str(new.ask("status")["problems"]), new.describe)
-        wait_until(lambda: old.control("resolve", "git.test:7").returncode == 0, old.describe)
-        old.control("resolve", "git.test:8", status=1)
-        old.control("resolve", "evil.test:7", status=1)
 
         apply(new, text)
         assert [client(f"reach({name!r})") for name in ("shared.test", "evil.test")] == [OPEN, DENIED]

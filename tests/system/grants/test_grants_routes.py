@@ -13,11 +13,10 @@ pytestmark = pytest.mark.slow
 POLICY = "default = 'deny'\n" + rule("allow", "name = 'api'", "domain = ['git.test', '*.site.test'], port = 7")
 
 
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_through_a_released_and_a_current_gateway(appswitch_command, public, client_on):
     with world(appswitch_command, 2) as internet:
         gateway, host = internet
-        released.use(gateway, released.Versions(appswitch_command, public, "0.2.0").released)
+        released.use(gateway, released.Versions(appswitch_command, public).released)
         gateway.up("--node-interface", "eth0", "--egress-gateway")
         host.up("--join", gateway.token(), "--egress", "gateway")
         for family in ("-4", "-6"):

@@ -8,7 +8,6 @@ import pytest
 
 from support.hosts import Host, Hosts
 from support.modes import ORDINARY, Person
-from support.program import wait_until
 from support.released import Versions, use
 from system.health.names import name_of
 from system.health.pools import QUICK, Start, await_states, heard, restart, site, taught
@@ -102,7 +101,6 @@ def test_an_instance_that_refused_is_not_retried_by_every_connect(pair: Hosts, a
 
 
 @pytest.mark.extended
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_the_released_version_reaches_stalled_but_not_drained_instances(
     hosts: Callable[..., Hosts], actor_on: Start, appswitch_command: Callable[[Person], Path], public: Path
 ) -> None:
@@ -119,9 +117,6 @@ def test_the_released_version_reaches_stalled_but_not_drained_instances(
     server("later = listen(82)")
     old.wait_service("web", 82)
     assert client.errno("call('web', 80)") == "ECONNREFUSED"
-    assert name_of(old) in new.control("drain", "--host", name_of(old), status=1).stderr
-    actor_on(old, "job")("1")
-    wait_until(lambda: f"{name_of(old)}: its version" in new.control("stop", "job", status=1).stderr, new.describe)
 
 
 @pytest.mark.security

@@ -13,6 +13,7 @@ from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack, unpack
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Claim
+from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
@@ -132,7 +133,8 @@ class Caller:
         tags: tuple[tuple[str, str], ...] = (),
     ) -> bytes:
         to, port = (pack(server[0]), server[1]) if server else (row.vip, row.port)
-        return self._sender.write(self._ring, row, pack(client[0]), client[1], to, port, tags)
+        source = pack(client[0])
+        return self._sender.write(self._ring, row, source, client[1], to, port, tags, Party("", source, tags))
 
     def connect(self, row: Service) -> socket.socket:
         """A connection to the row's real port."""

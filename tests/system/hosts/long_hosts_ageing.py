@@ -147,8 +147,8 @@ def growth(samples):
 @pytest.mark.timeout(0)
 def test_ageing(hosts, actor_on, python, tmp_path, pytestconfig, appswitch_command, public):
     first, *others = lab = hosts(4)
-    if release := pytestconfig.getoption("--release"):
-        versions = Versions(appswitch_command, public, release)
+    if pytestconfig.getoption("--release"):
+        versions = Versions(appswitch_command, public)
         versions.build_native()
         for host in lab:
             use(host, versions.released)

@@ -1,4 +1,4 @@
-"""A loaded cluster of each released version is upgraded host by host. `make soak` runs this file."""
+"""A loaded cluster of the previous release is upgraded host by host. `make soak` runs this file."""
 
 from collections import Counter
 from pathlib import Path
@@ -6,12 +6,11 @@ from pathlib import Path
 import pytest
 
 from appswitch import __version__
-from support.needs import RELEASES
 from support.policies import apply, rule
 from support.program import wait_until
 from support.released import Versions, use
 from system.policy.cluster import DENY, await_policy
-from system.secure.using import join_under_0_3_0, name_of, need_wireguard
+from system.secure.using import name_of, need_wireguard
 from system.service.loads import roles
 
 TRAFFIC = (Path(__file__).with_name("src") / "traffic.py").read_text()
@@ -22,20 +21,19 @@ REQUESTS = 20
 
 
 @pytest.fixture(scope="module")
-def releases(appswitch_command, public):
-    """Return each version with its compiled parts, in a folder that other tests do not use."""
+def versions(appswitch_command, public):
+    """Return the previous release with its compiled parts, in a folder that other tests do not use."""
     (folder := public / "compiled").mkdir()
-    found = {version: Versions(appswitch_command, folder, version) for version in RELEASES}
-    for versions in found.values():
-        versions.build_native()
+    found = Versions(appswitch_command, folder)
+    found.build_native()
     return found
 
 
 class Traffic:
     """Each host has a server, a client of all servers, and an intruder that must never reach one."""
 
-    def __init__(self, hosts, start, intruders_group):
-        self._hosts, self._start, self._intruders_group = hosts, start, intruders_group
+    def __init__(self, hosts, start):
+        self._hosts, self._start = hosts, start
         self._clients, self._intruders = [], []
         self._servers = [f"server-{host.number}" for host in hosts]
         for host, name in zip(hosts, self._servers, strict=True):
@@ -50,7 +48,7 @@ class Traffic:
 
     def add_clients(self, host):
         client = self._actor(host, f"client-{host.number}", "shop")
-        intruder = self._actor(host, f"intruder-{host.number}", self._intruders_group)
+        intruder = self._actor(host, f"intruder-{host.number}", "shop")
         for name in self._servers:
             host.wait_service(name, count=2)
             client(f"keep_connecting({name!r}); keep_talking({name!r})")
@@ -74,15 +72,6 @@ class Traffic:
             lambda: f"more requests than {before}: {self._outcomes(actors)}",
         )
 
-    def excuse_closed_port(self, upgraded):
-        """Wait until the other hosts know a server's new port, and forget their failed connections to the old one."""
-        wait_until(lambda: all(host.table() == upgraded.table() for host in self._hosts), lambda: "the same tables")
-        self.proceed()
-        for host, client in self._clients:
-            if host is not upgraded:
-                for outcome in ("ECONNREFUSED", "ECONNRESET", "EPIPE", "received b''"):
-                    client(f"outcomes['new TCP to server-{upgraded.number}'].pop({outcome!r}, 0)")
-
     def finish(self):
         """Stop the clients, and check what they saw. Return the totals."""
         for host, actor in self._clients + self._intruders:
@@ -96,23 +85,22 @@ class Traffic:
         return dict(sum((*allowed.values(), *denied.values()), Counter()))
 
 
-def identities(host, version):
-    """Return the service table, without the real ports that an upgrade from this version replaces."""
+def identities(host):
+    """Return the service table, without the real ports of UDP, which an upgrade may replace."""
     keys = ("host", "name", "vip", "port", "protocol", "tags")
-    kept = {"tcp": keys if version == "0.1.0" else (*keys, "address", "instance"), "udp": keys}
+    kept = {"tcp": (*keys, "address", "instance"), "udp": keys}
     return sorted([row[key] for key in kept[row["protocol"]]] for row in host.services())
 
 
-def stored(host, *, policy, secure):
-    """Return what a host must keep across an upgrade and a restart, as far as its release lists it."""
+def stored(host, *, secure):
+    """Return what a host must keep across an upgrade and a restart."""
 
     def rows(*words, keys):
         return sorted([row[key] for key in keys] for row in host.cli(*words, "-o", "json"))
 
     found = {"members": rows("members", keys=("name", "address", "state"))}
-    if policy:
-        found["policies"] = rows("policy", "history", keys=("version", "id", "current", "time", "user", "host"))
-        found["texts"] = [host.cli("policy", "show", str(version)) for version, *_ in found["policies"]]
+    found["policies"] = rows("policy", "history", keys=("version", "id", "current", "time", "user", "host"))
+    found["texts"] = [host.cli("policy", "show", str(version)) for version, *_ in found["policies"]]
     if secure:
         found["tokens"] = rows("token", "list", keys=("id", "state")) if host.number == 1 else None
     else:
@@ -120,59 +108,40 @@ def stored(host, *, policy, secure):
     return found
 
 
-@pytest.mark.parametrize(
-    ("version", "kind", "founder"),
-    [
-        *((version, "plain", "first") for version in RELEASES),
-        ("0.3.0", "secure", "first"),
-        ("0.3.0", "secure", "last"),
-        ("0.4.0", "secure", "first"),
-        ("0.5.0", "secure", "first"),
-        ("0.5.0", "secure", "last"),
-        ("0.6.0", "secure", "first"),
-        ("0.6.0", "secure", "last"),
-    ],
-)
-def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, founder):
-    versions, has = releases[version], {"policy": version != "0.1.0", "secure": kind == "secure"}
+@pytest.mark.parametrize(("kind", "founder"), [("plain", "first"), ("secure", "first"), ("secure", "last")])
+def test_a_loaded_cluster_is_upgraded(hosts, actor_on, versions, kind, founder):
+    secure = kind == "secure"
     *pair, newcomer = lab = hosts(3)
     one, two = pair
     for host in pair:
         use(host, versions.released)
-    if has["secure"]:
+    if secure:
         need_wireguard()
-    one.up("--node-interface", "eth0", "--node-name", name_of(one), *["--secure"] * has["secure"])
+    one.up("--node-interface", "eth0", "--node-name", name_of(one), *["--secure"] * secure)
     token = one.token()
-    if version == "0.3.0":
-        join_under_0_3_0(two, token)
-    else:
-        two.up("--join", token, "--node-name", name_of(two))
+    two.up("--join", token, "--node-name", name_of(two))
     lab.await_members(pair)
-    assert version == "0.1.0" or one.ask("status")["core"]["compiled"]
-    if has["secure"]:
+    assert one.ask("status")["core"]["compiled"]
+    if secure:
         one.cli("token", "revoke", one.token())
     else:
         one.cli("key", "add")
-    if has["policy"]:
-        for text in (DENY, POLICY):
-            apply(one, text)
-        await_policy(pair, 2)
-
-    traffic = Traffic(pair, actor_on, "shop" if has["policy"] else "guests")
+    for text in (DENY, POLICY):
+        apply(one, text)
+    await_policy(pair, 2)
+    traffic = Traffic(pair, actor_on)
     traffic.proceed()
-    before, services = [stored(host, **has) for host in pair], [identities(host, version) for host in pair]
+    before, services = [stored(host, secure=secure) for host in pair], [identities(host) for host in pair]
     for host in pair if founder == "first" else reversed(pair):
         old = roles(host)
         use(host, versions.today)
         host.up("--upgrade")
         assert (roles(host)["supervisor"] != old["supervisor"], host.ask("status")["version"]) == (True, __version__)
-        if version == "0.1.0":  # its workers do not hand over their ports (docs/guides/upgrading.md)
-            traffic.excuse_closed_port(host)
         traffic.add_clients(host)
         traffic.proceed()
-    print(f"\n{version}, {kind}, founder {founder}: {traffic.finish()}")
-    assert [identities(host, version) for host in pair] == services
-    assert [stored(host, **has) for host in pair] == before
+    print(f"\n{kind}, founder {founder}: {traffic.finish()}")
+    assert [identities(host) for host in pair] == services
+    assert [stored(host, secure=secure) for host in pair] == before
 
     # The files suffice for a restart of the whole cluster, and the released version's token still admits a host.
     for host in pair:
@@ -182,8 +151,7 @@ def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, 
     for host in pair:
         host.up()
     lab.await_members(pair)
-    assert [stored(host, **has) for host in pair] == before
+    assert [stored(host, secure=secure) for host in pair] == before
     newcomer.up("--join", token)
     lab.await_members()
-    if has["policy"]:
-        await_policy(lab, 2)
+    await_policy(lab, 2)

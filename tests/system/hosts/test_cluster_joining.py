@@ -60,6 +60,8 @@ def test_a_token_is_enough_to_join(hosts: Make, mode: Mode) -> None:
             "drained",
             "policy_cut",
             "groups_only",
+            "release",
+            "incompatible",
             "gateway",
             "tunnel",
         }

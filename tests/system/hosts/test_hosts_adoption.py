@@ -13,12 +13,11 @@ from system.service.acting import Actor
 pytestmark = pytest.mark.extended
 
 
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_other_hosts_reach_an_adopted_program(
     hosts: Callable[..., Hosts], actor_on: Callable[..., Actor], appswitch_command: Command, public: Path
 ) -> None:
     here, there = lab = hosts(2)
-    use(here, Versions(appswitch_command, public, "0.2.0").released)
+    use(here, Versions(appswitch_command, public).released)
     lab.up()
     server = actor_on(here, "web", options=["--health", "cmd:true"])
     client = actor_on(there, ip="10.9.0.2", options=["--wait-for", "web:80"])

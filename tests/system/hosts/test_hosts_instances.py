@@ -4,8 +4,6 @@ import pytest
 
 from support.needs import need
 from support.policies import apply, rule
-from support.program import wait_until
-from support.released import Versions, use
 from system.hosts.clusters import await_value, cluster
 from system.kernel.conftest import kernel_on, udp_on
 
@@ -128,30 +126,6 @@ def test_policy_applies_as_for_the_name(hosts, actor_on):
     apply(one, rule("deny", server="name = 'web'"), "--cut")
     await_value(client, "len(select.select(sockets, [], [], 0)[0])", 2)
     assert client(answers("web-2")) == ["EACCES"]
-
-
-@pytest.mark.extended
-def test_a_member_of_0_4_0_keeps_balancing_until_its_upgrade(hosts, actor_on, appswitch_command, public):
-    new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, "0.4.0").released)
-    cluster(lab)
-    on_old = instance(actor_on, old, "web", "web-old")
-    new.wait_service("web", 80)
-    on_new = instance(actor_on, new, "web", "web-new")
-    old.wait_service("web", 80, count=2)
-    client = actor_on(new)
-    both = ["web-new", "web-old"]
-    assert [client(answers("web-new")), client(answers("web-old"))] == [["web-new"], both]
-    assert on_old(answers("web-new")) == both
-    assert on_old(answers(on_new("gethostbyname(gethostname())"))) == both
-    assert on_new("outcome('127.0.0.1', 81)") == "ECONNREFUSED"
-    assert client("gethostbyname('web')") in dig(new, "instances.web")
-
-    use(old, appswitch_command)
-    old.cli("up", "--upgrade")
-    await_value(on_old, answers("web-new"), ["web-new"])
-    await_value(client, answers("web-old"), ["web-old"])
-    wait_until(lambda: client("gethostbyname('web')") not in dig(new, "instances.web"), new.describe)
 
 
 @pytest.mark.extended

@@ -240,7 +240,7 @@ def test_an_upgrade_keeps_deferred_connections_and_the_watch_for_a_shutdown(web,
 
 @pytest.mark.extended
 def test_a_listener_of_the_last_release_defers_and_stops_after_an_upgrade(hosts, actor_on, appswitch_command, public):
-    [host], versions = hosts(1), Versions(appswitch_command, public, "0.8.0")
+    [host], versions = hosts(1), Versions(appswitch_command, public)
     use(host, versions.released)
     host.up("--workers", "2")
     server, client = actor_on(host, "web"), actor_on(host)

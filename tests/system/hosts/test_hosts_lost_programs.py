@@ -33,14 +33,14 @@ class Variant:
     options: tuple[str, ...] = ()
     #: With 6, the hosts have only IPv6 addresses, and the programs use IPv6 too.
     family: int = 0
-    #: The host that starts with version 0.7.0.
+    #: The host that starts with the previous release.
     released: int | None = None
     upgrades_when: str | None = None
 
     @property
     def marks_singletons(self):
         """Whether the host that is not lost records which connections a singleton has made."""
-        return not self.options and self.released != KEPT
+        return not self.options
 
 
 VARIANTS = pytest.mark.parametrize(
@@ -58,8 +58,8 @@ VARIANTS = pytest.mark.parametrize(
         pytest.param(Variant(family=6), marks=EXTENDED, id="ipv6"),
         pytest.param(Variant(upgrades_when=CONNECTED), marks=EXTENDED, id="upgrade"),
         pytest.param(Variant(upgrades_when=PARTITIONED), marks=EXTENDED, id="upgrade-during-outage"),
-        pytest.param(Variant(released=KEPT, upgrades_when=CONNECTED), marks=EXTENDED, id="upgrade-from-0.7.0"),
-        pytest.param(Variant(released=LOST), marks=EXTENDED, id="beside-0.7.0"),
+        pytest.param(Variant(released=KEPT, upgrades_when=CONNECTED), marks=EXTENDED, id="upgrade-from-released"),
+        pytest.param(Variant(released=LOST), marks=EXTENDED, id="beside-released"),
     ],
 )
 
@@ -68,7 +68,7 @@ VARIANTS = pytest.mark.parametrize(
 def lab(hosts, variant, appswitch_command, public):
     made = hosts(2, mode=variant.mode, family=variant.family)
     if variant.released is not None:
-        use(made[variant.released], Versions(appswitch_command, public, "0.7.0").released)
+        use(made[variant.released], Versions(appswitch_command, public).released)
     cluster(made)
     return made
 

@@ -102,7 +102,7 @@ def test_a_host_finds_a_released_member_although_all_its_seeds_stay_off(hosts, a
     """The released version has also written the saved membership."""
     one, two, three = lab = hosts(3)
     for host in lab:
-        use(host, Versions(appswitch_command, public, "0.5.0").released)
+        use(host, Versions(appswitch_command, public).released)
     start(lab)
     files = [host.base / "run.cluster" for host in (two, three)]
     wait_until(lambda: all(len(json.loads(file.read_text())["peers"]) == 2 for file in files), two.describe)

@@ -5,7 +5,6 @@ import pytest
 from appswitch.model.switch_health import NOT_REACHABLE
 from support import nat
 from support.program import wait_until
-from support.released import Versions, use
 
 pytestmark = [
     pytest.mark.slow,
@@ -50,15 +49,3 @@ def test_an_advertised_address_is_a_problem_only_while_its_port_is_not_forwarded
     assert not is_unreachable(laptop)
     laptop.namespace.drop("tcp dport 7000", "udp dport 7000")
     wait_until(lambda: is_unreachable(laptop), laptop.describe)
-
-
-@pytest.mark.extended
-def test_a_released_seed_causes_no_warning(hosts, appswitch_command, public):
-    seed, laptop, router = hosts(3)
-    use(seed, Versions(appswitch_command, public, "0.6.0").released)
-    nat.put_behind(router, laptop, forwarded_port=7000)
-    seed.up("--node-interface", "eth0")
-    laptop.up()
-    done = laptop.control("join", seed.token(), "--advertise", router.address, "--gossip-port", "7000", status=0)
-    assert done.stderr == ""
-    assert not is_unreachable(laptop)

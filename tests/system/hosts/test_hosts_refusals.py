@@ -10,7 +10,6 @@ import pytest
 from support import modes
 from support.hosts import Hosts
 from support.program import wait_until
-from support.released import Versions, use
 from system.kernel.conftest import kernel_on, udp_on
 
 pytestmark = pytest.mark.slow
@@ -155,18 +154,6 @@ def test_a_connected_socket_prevents_a_lease_for_its_port_alone(pair, udp_on):
 
 def test_a_udp_port_that_the_kernel_may_assign_is_always_asked_about(pair, udp_on):
     assert Application(pair, udp_on, "udp", port=40000).queries_for_refusals(10) >= 10
-
-
-@pytest.mark.extended
-def test_a_released_host_is_always_asked(hosts, udp_on, appswitch_command, public):
-    lab = hosts(2)
-    use(lab[1], Versions(appswitch_command, public, "0.5.0").released)
-    lab.up("--timings", "wan")
-    for protocol in ("tcp", "udp"):
-        app = Application(lab, udp_on, protocol)
-        assert app.queries_for_refusals(10) >= 10
-        with app.opening_the_port():
-            app.server(app.serve)
 
 
 def test_other_hosts_learn_the_number_of_unnamed_programs(pair, udp_on):

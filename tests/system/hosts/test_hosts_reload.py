@@ -12,7 +12,6 @@ from support import settings
 from support.hosts import Hosts
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
-from support.released import Versions, use
 from system.kernel.using import await_transport, need_hooks, real_port
 
 pytestmark = pytest.mark.slow
@@ -241,33 +240,9 @@ def test_the_kernel_generator_in_a_narrow_port_range(hosts, actor_on):
 
 
 @pytest.mark.extended
-@pytest.mark.not_in("user", reason="the kernel generator needs root")
-def test_hooks_of_a_released_version(hosts, actor_on, appswitch_command, public):
-    """They have no backstops, so only the clients that pass the worker reach the new listener."""
-    need_hooks()
-    [host] = hosts(1)
-    versions = Versions(appswitch_command, public, "0.3.0")
-    versions.build_hooks()
-    use(host, versions.released)
-    host.up("--workers", "1")
-    server = actor_on(host, "web", options=["--generator", "kernel"])
-    server("old = listen(80, reuse=SO_REUSEPORT)")
-    use(host, appswitch_command)
-    host.cli("up", "--upgrade")
-    client = actor_on(host)
-    server("greet(listen(80, reuse=SO_REUSEPORT), 'new')")
-    with paused(host, "compiler"):
-        server("old.close()")
-        assert client("[outcome('web', 80) for _ in range(2)]") == ["new", "new"]
-    assert server("[outcome('web', 80) for _ in range(9)]") == ["new"] * 9
-
-
-@pytest.mark.extended
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-def test_a_released_client_and_a_narrow_port_range(hosts, actor_on, appswitch_command, public):
+def test_a_narrow_port_range(hosts, actor_on):
     """Lingering ports give way to new listeners."""
     one, two = lab = hosts(2)
-    use(one, Versions(appswitch_command, public, "0.1.0").released)
     one.up("--node-interface", "eth0", "--workers", "1")
     two.up("--join", one.token(), "--workers", "1", "--port-range", "40000-40004")
     lab.await_members()

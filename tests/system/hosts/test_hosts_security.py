@@ -14,6 +14,7 @@ from appswitch.header.connection import Header, encode
 from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack
 from appswitch.model.identity import Tags
+from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
@@ -27,6 +28,8 @@ pytestmark = [
 ]
 
 Start = Callable[..., Actor]
+
+CLIENT = Party("", pack("10.9.9.1"))
 
 
 @dataclass
@@ -51,7 +54,9 @@ class Target:
     def header(self, counter: int = 1, sender: bytes = b"attacker", tags: Tags = (), **changes: object) -> bytes:
         """A good one, or with changes; authentic all the same."""
         row = self.row()
-        good = Header(pack("10.9.9.1"), 40000, pack("10.9.9.9"), 80, tags, row.instance, row.epoch, sender, counter)
+        good = Header(
+            pack("10.9.9.1"), 40000, pack("10.9.9.9"), 80, tags, row.instance, row.epoch, sender, counter, CLIENT
+        )
         return encode(good._replace(**changes), self.ring)  # type: ignore[arg-type]
 
     def connect(self, data: bytes = b"", source: str = "") -> socket.socket:
@@ -151,7 +156,7 @@ def test_a_bad_header_is_refused(target: Target, name: str, counter: str) -> Non
 
 def _read(good: bytes, target: Target) -> Header:
     row = target.row()
-    return Header(pack("10.9.9.1"), 40000, pack("10.9.9.9"), 80, GOOD, row.instance, row.epoch, b"otherkey", 1)
+    return Header(pack("10.9.9.1"), 40000, pack("10.9.9.9"), 80, GOOD, row.instance, row.epoch, b"otherkey", 1, CLIENT)
 
 
 def test_a_header_for_an_earlier_incarnation_of_the_listener(target: Target) -> None:

@@ -41,7 +41,7 @@ def test_programs_that_an_older_release_cannot_adopt_are_recovered_as_advised(
     host.up()
     actor_on(host, "web")("greet(listen(80), 'hello')")
     assert "stop it before you downgrade" in host.cli("down", "--force")
-    use(host, Versions(appswitch_command, public, "0.4.0").released)
+    use(host, Versions(appswitch_command, public, too_old=True).released)
     host.up()
     assert not host.services("web")
     host.cli("down")

@@ -13,6 +13,7 @@ from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack
+from appswitch.model.policy.party import Party
 from appswitch.model.service import UDP, Service
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
@@ -260,7 +261,7 @@ def test_datagrams_from_outside_the_cluster_are_dropped_and_counted(pair: Hosts,
     def made(counter: int, ring: KeyRing = ring, **changes: object) -> bytes:
         good = Datagram(
             *(datagram.DATA, 0, row.epoch, b"attacker", counter, row.instance, pack("10.40.9.1"), pack("10.40.9.9")),
-            *(40000, 4000, (("group", "1"),), b"payload"),
+            *(40000, 4000, (("group", "1"),), b"payload", Party("", pack("10.40.9.1"))),
         )
         return datagram.encode(good._replace(**changes), ring)  # type: ignore[arg-type]
 
@@ -289,6 +290,8 @@ def test_datagrams_from_outside_the_cluster_are_dropped_and_counted(pair: Hosts,
         other = counted("udp_forged")
         sock.sendto(made(4, KeyRing([b"?" * 32])), row.real)
         wait_until(lambda: counted("udp_forged") == other + 1, lambda: "another key")
+        sock.sendto(made(8, party=None), row.real)
+        wait_until(lambda: counted("udp_forged") == other + 2, lambda: "a client without an identity")
         alone = counted("udp_incomplete")
         sock.sendto(made(5, kind=datagram.DATA | datagram.FIRST), row.real)
         wait_until(lambda: counted("udp_incomplete") == alone + 1, lambda: "a part without the other to be given up")

@@ -4,7 +4,6 @@ import pytest
 
 from support.constants import environment_with
 from support.program import DEADLINE, wait_until
-from support.released import Versions, use
 from system.health.pools import restart
 from system.service.acting import source
 
@@ -100,25 +99,3 @@ def test_a_late_reply_does_not_reach_the_next_socket_with_that_port(hosts, progr
         return host.counters()["udp_late"] > 2
 
     wait_until(is_dropped, host.describe)
-
-
-@pytest.mark.extended
-@pytest.mark.not_in("restart", reason="its set-up begins conversations that `down` ends")
-def test_a_released_member_keeps_its_active_conversations(hosts, program, tmp_path, appswitch_command, public):
-    new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, "0.5.0").released)
-    start_cluster(lab, tmp_path)
-    program(new, "shop")("tell_ports(udp(8125))")
-    old.wait_service("shop", 8125)
-    near, far = (program(host, "client") for host in lab)
-    for client in (near, far):  # the second one gets another port, which it would lose with its conversation
-        client(f"to = gethostbyname('shop'), 8125; c = client_of(to, {FIRST_PORT}); port = visible_port(c)")
-    for start in range(20000, 20300, 50):
-        far(f"churn(to, range({start}, {start} + 50))")
-        assert far("visible_port(c) == port")
-    assert evictions(new)[0] == 0 < evictions(new)[1]
-    assert old.counters()["udp_malformed"] == 0
-
-    use(old, appswitch_command)
-    old.up("--upgrade")
-    assert far("visible_port(c) == port")

@@ -18,7 +18,6 @@ from appswitch.table.store import Table
 from support import modes
 from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until
-from support.released import Versions, use
 from system.service.acting import Actor
 
 pytestmark = pytest.mark.slow
@@ -333,27 +332,3 @@ def test_a_hosts_address_leads_to_the_application_at_its_ports(cluster: Hosts, u
     server("s = udp(514)")
     here.wait_service("announced", 514)
     exchange(client, server, there.ipv4)
-
-
-@pytest.mark.extended
-def test_a_released_member_works_and_takes_part_after_its_upgrade(hosts, udp_on: Start, appswitch_command, public):
-    new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, "0.4.0").released)
-    lab.up()
-    near, far, sibling = (udp_on(host, "mixed") for host in (new, old, old))
-    for server, port, host in ((near, 514, old), (far, 515, new)):
-        server(f"s = udp({port}, '::')")
-        host.wait_service("mixed", port)
-        client = udp_on(host, f"client-{port}")
-        client("c = udp()")
-        exchange(client, server, client("gethostbyname('mixed')"))
-        assert client("ask('mixed', 9)") == "ECONNREFUSED"
-    assert near("ask('127.0.0.1', 515)") == "ECONNREFUSED"
-    use(old, appswitch_command)
-    old.up("--upgrade")
-    assert udp_on(old, "mixed")("ask('::1', 9)") == "ECONNREFUSED"  # the new relay has attached the others by now
-    for address, (client, server) in itertools.product(
-        ("127.0.0.1", "::1"), ((near, far), (far, near), (sibling, far))
-    ):
-        client(f"c = udp(host={address!r})")
-        exchange(client, server, address)

@@ -4,9 +4,8 @@ import time
 
 import pytest
 
-from support.needs import RELEASES
 from support.program import wait_until
-from support.released import Versions, as_parameters, use
+from support.released import Versions, use
 
 pytestmark = pytest.mark.extended
 
@@ -81,10 +80,10 @@ def test_an_acknowledged_path_carries_long_datagrams_whole(hosts, udp_on):
     wait_until(lambda: client("s.send(bytes(1250)) and len(s.recv(9999))") and lab[1].namespace.dropped() > 20, str)
 
 
-@pytest.mark.parametrize("version", as_parameters(RELEASES))
-def test_a_released_host_receives_the_parts(hosts, udp_on, appswitch_command, public, version):
+@pytest.mark.extended
+def test_a_released_host_receives_the_parts(hosts, udp_on, appswitch_command, public):
     _, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, version).released)
+    use(old, Versions(appswitch_command, public).released)
     lab.up()
     assert_echoed(lab, udp_on, [1472], filtering=[old])
     assert old.counters()["udp_malformed"] == 0

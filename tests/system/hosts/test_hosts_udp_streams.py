@@ -11,10 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from support.needs import RELEASES
 from support.policies import apply, rule
 from support.program import wait_until
-from support.released import Versions, as_parameters, use
+from support.released import Versions, use
 from system.gateway.edge import GATEWAY, OUTSIDE4, Edge
 from system.health.pools import QUICK, await_states, restart, site
 
@@ -163,10 +162,9 @@ def test_a_stream_passes_through_a_gateway(appswitch_command, udp_on):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("version", as_parameters(RELEASES))
-def test_a_released_host_exchanges_streams_with_the_core(hosts, udp_on, appswitch_command, public, version):
+def test_a_released_host_exchanges_streams_with_the_core(hosts, udp_on, appswitch_command, public):
     new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, version).released)
+    use(old, Versions(appswitch_command, public).released)
     lab.up()
     client, _ = connect(lab, udp_on)
     assert_streams_in_core(client, [new])

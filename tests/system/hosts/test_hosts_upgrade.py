@@ -9,7 +9,7 @@ import pytest
 
 from support.hosts import Hosts
 from support.program import wait_until
-from support.released import Versions, as_parameters, use
+from support.released import Versions, use
 from support.upgrading import OURS, install, up
 from system.service.acting import Actor
 
@@ -63,10 +63,10 @@ def test_no_connection_of_another_host_is_refused(hosts: Callable[..., Hosts], a
     assert here.services("web")[0]["address"] == before["address"]
 
 
-@pytest.mark.parametrize("version", as_parameters(["0.2.0", "0.3.0"]))
-def test_the_real_ports_of_a_released_version_stay_open(hosts, actor_on, appswitch_command, public, version) -> None:
+@pytest.mark.extended
+def test_the_real_ports_of_a_released_version_stay_open(hosts, actor_on, appswitch_command, public) -> None:
     [host] = hosts(1)
-    use(host, Versions(appswitch_command, public, version).released)
+    use(host, Versions(appswitch_command, public).released)
     host.up("--node-interface", "eth0", "--workers", "1")
     actor_on(host, "web")("listener = listen(80)")
     before = host.table()

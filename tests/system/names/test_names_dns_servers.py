@@ -199,7 +199,7 @@ def test_injected_faults_apply(internet, server_on, client_on):
 @pytest.mark.extended
 def test_the_server_may_run_on_a_host_of_the_last_release(appswitch_command, public, server_on, client_on):
     with world(appswitch_command, 2) as internet:
-        released.use(internet[0], released.Versions(appswitch_command, public, "0.8.0").released)
+        released.use(internet[0], released.Versions(appswitch_command, public).released)
         internet.up()
         server = server_on(internet[0], "old", internet)
         client = client_on(internet[1])

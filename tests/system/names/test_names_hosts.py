@@ -7,7 +7,6 @@ import pytest
 from support.constants import environment_with
 from support.policies import apply, owner
 from support.program import wait_until
-from support.released import Versions, use
 from system.names.ending import REFUSED, await_held, held, look_up
 from system.secure import using
 from system.secure.using import LEAN, await_reached, client, server
@@ -134,21 +133,3 @@ def test_many_ended_programs_evict_no_reservation_of_an_absent_host(hosts, udp_o
         admin.check(["true"], name=f"job{number}", status=0)
     await_held(admin, "job2", "job3")
     assert client(udp_on, admin)(f"gethostbyname('db'), reaches('{REAL}')") == [REAL, "EHOSTUNREACH"]
-
-
-@pytest.mark.extended
-def test_a_released_host_in_the_cluster(hosts, udp_on, appswitch_command, public):
-    old, new = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, "0.7.0").released)
-    lab.up(*LEAN)
-    serve(udp_on, lab, old, "db").close()
-    await_held(new, "db")
-    assert client(udp_on, new)("reaches('db')") == REFUSED
-    assert "not released on" in new.control("reservations", "release", "db", status=0).stderr
-    assert held(new) == set()
-
-    running = serve(udp_on, lab, old, "cache")
-    use(old, appswitch_command)
-    old.up("--upgrade")
-    running.close()
-    await_held_on(lab, "cache")

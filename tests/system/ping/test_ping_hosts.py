@@ -1,4 +1,4 @@
-"""Pings to the programs of other hosts, also of released versions, and through a gateway."""
+"""Pings to the programs of other hosts, also of the previous release, and through a gateway."""
 
 import os
 import signal
@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from appswitch.relay.ping.other_hosts import MAX_PENDING
-from support import needs, released
+from support import released
 from support.hosts import Hosts
 from support.policies import rule
 from support.program import wait_until
@@ -17,8 +17,6 @@ from system.ping.using import ALL_GROUPS, GROUP_RANGE, as_ipv6, await_result, de
 
 __all__ = ["pair"]
 pytestmark = pytest.mark.slow
-
-FIRST_WITH_PING = "0.8.0"
 
 
 @pytest.mark.also_secure
@@ -105,11 +103,10 @@ def test_no_request_bypasses_a_gateway(appswitch_command, pinger_on):
 
 
 @pytest.mark.security
-@pytest.mark.parametrize("version", [version for version in needs.RELEASES if version >= FIRST_WITH_PING])
-def test_a_released_host_with_ping_answers_before_and_after_its_upgrade(appswitch_command, public, pinger_on, version):
+def test_a_released_host_answers_before_and_after_its_upgrade(appswitch_command, public, pinger_on):
     with closing(Hosts(2, appswitch_command)) as cluster:
         old, new = cluster
-        released.use(old, released.Versions(appswitch_command, public, version).released)
+        released.use(old, released.Versions(appswitch_command, public).released)
         old.up("--node-interface", "eth0")
         new.up("--join", old.token())
         idle = pinger_on(old, "idle", tags=["group=shop"])
@@ -125,30 +122,4 @@ def test_a_released_host_with_ping_answers_before_and_after_its_upgrade(appswitc
         old.cli("up", "--upgrade")
         check()
         for actor in (idle, member, guest):
-            actor.close()
-
-
-@pytest.mark.security
-@pytest.mark.parametrize("version", released.as_parameters(each for each in needs.RELEASES if each < FIRST_WITH_PING))
-def test_a_released_host_answers_for_its_listeners_and_can_be_upgraded(appswitch_command, public, pinger_on, version):
-    with closing(Hosts(2, appswitch_command)) as cluster:
-        old, new = cluster
-        released.use(old, released.Versions(appswitch_command, public, version).released)
-        old.up("--node-interface", "eth0")
-        new.up("--join", old.token())
-        web, idle = (pinger_on(old, name, tags=["group=shop"]) for name in ("web", "idle"))
-        member, guest = (pinger_on(new, group, tags=[f"group={group}"]) for group in ("shop", "guests"))
-        web("kept = listen(80)")
-        await_result(member, "[ping('web'), ping('idle')]", ["reply", "unreachable"])
-        assert guest("[ping('web'), ping('idle')]") == ["filtered", "unreachable"]
-        assert "upgrade that host" in flows(new, "guests")[-1][1]
-
-        released.use(old, appswitch_command)
-        old.cli("up", "--upgrade")
-        await_result(member, "[ping('web', seconds=1), ping('idle', seconds=1)]", ["reply"] * 2)
-        assert guest("ping('idle')") == "filtered"
-        assert idle.errno("ping('shop')") == "EACCES"  # its namespace is that of the released version
-        late = pinger_on(old, tags=["group=shop"])
-        await_result(late, "ping('shop', seconds=1)")
-        for actor in (web, idle, member, guest, late):
             actor.close()

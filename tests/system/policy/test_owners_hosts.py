@@ -1,4 +1,4 @@
-"""Owners on several hosts. Version 0.2.0, which ignores them, stands for a host that does not keep to them."""
+"""Owners on several hosts."""
 
 import os
 import signal
@@ -30,10 +30,13 @@ def gateways(host):
     return [row["name"] for row in host.members() if row["gateway"]]
 
 
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
+@pytest.mark.not_in("secure", "owners", reason="applies its own owners, and an empty policy")
 def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_command, public):
     new, old = hosts(2)
-    versions = Versions(appswitch_command, public, "0.2.0")
+    (folder := public / "ignoring-owners").mkdir(exist_ok=True)
+    versions = Versions(appswitch_command, folder)
+    with (folder / "released/src/appswitch/table/policy.py").open("a") as module:
+        module.write("\nPolicyTable._read_entries = lambda self, txn: NO_OWNERS\n")
     use(old, versions.released)
     new.up("--node-interface", "eth0", "--node-name", "new", "--workers", "1")
     text = owner("name = 'db*'\ntag = 'tier=db'\ngateway = true", "host = 'new'")
@@ -44,8 +47,6 @@ def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_comma
     guest(SERVE)
     new.wait_service("guest", count=2)
     assert (new.services("db1"), gateways(new)) == ([], [])
-    assert "too old to enforce the policy's owners (old)" in problems(new)
-    assert "too old to enforce, or have not yet said that they can: old" in apply(new, text, status=1).stderr
 
     db = udp_on(new, "db1", ip="10.9.0.2")
     db(SERVE)
@@ -59,10 +60,6 @@ def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_comma
     apply(new, "default = 'group'")
     wait_until(lambda: (len(new.services("10.9.0.1")), gateways(new)) == (2, ["old"]), lambda: "the rows to return")
 
-    # Today's command does not hand owners to an old switch, but the old command does.
-    use(old, versions.today)
-    assert "the running switch is too old to enforce owners" in apply(old, text, status=1).stderr
-    use(old, versions.released)
     apply(old, text)
     wait_until(lambda: not (new.services("10.9.0.1") or gateways(new)), lambda: "the rows to go")
     use(old, versions.today)
@@ -70,7 +67,6 @@ def test_a_host_that_ignores_owners_gains_nothing(hosts, udp_on, appswitch_comma
     wait_until(lambda: "reserves for others: db1" in problems(old), lambda: problems(old))
     assert "this gateway is not used, because host old may not be a gateway" in old.control("up", status=0).stderr
     assert "this gateway is not used" in problems(old)
-    wait_until(lambda: "too old" not in problems(new), lambda: problems(new))
 
 
 def test_a_gateway_that_is_not_entitled_stops_serving(hosts, udp_on):

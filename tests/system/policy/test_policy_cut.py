@@ -150,47 +150,9 @@ def test_retagged_instances_on_another_host_that_listen_no_more(hosts, udp_on):
     assert (cut(one, DENY, status=3)["unjudged"], web(OPEN)[0]) == ([], False)
 
 
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-def test_a_gateway_cuts_for_a_host_that_knows_no_policy(hosts, udp_on, appswitch_command, public):
-    edge, old, outside = hosts(3)
-    use(old, Versions(appswitch_command, public).released)
-    edge.up("--node-interface", "eth0", "--gateway", "eth0", "--egress-gateway")
-    old.up("--join", edge.token())
-    ports = ["--expose", "8080:80", "--expose", "8080:80/udp", "--at", "gateways", "--egress", "gateway"]
-    publisher, shop = udp_on(edge, "shop", options=ports), udp_on(old, "shop")
-    shop("l = listen(80); echo(udp(80))")
-    edge.wait_service("shop", count=2)
-    publisher("1")
-    with ExitStack() as stack:
-
-        def visit(kind):
-            sock = stack.enter_context(outside.namespace.call(lambda: socket.socket(type=kind)))
-            sock.settimeout(DEADLINE)
-            return sock.connect_ex((edge.ipv4, 8080)) == 0 and sock
-
-        tcp, udp = wait_until(lambda: visit(socket.SOCK_STREAM), edge.describe), visit(socket.SOCK_DGRAM)
-        shop("s = take(l)[0]")
-        udp.send(b"?")
-        assert udp.recv(1) == b"?"
-        # Meanwhile the egress gateway is still connecting for a program.
-        stack.enter_context(outside.namespace.call(lambda: socket.create_server((outside.ipv4, 443))))
-        outside.namespace.drop("tcp dport 443")
-        publisher.begin(f"outcome_of(lambda: socket().connect(('{outside.ipv4}', 443)))")
-        wait_until(outside.namespace.dropped, edge.describe)
-
-        cut(edge, DENY, status=3)
-        outside.namespace.pass_all()
-        with pytest.raises(ConnectionResetError):
-            tcp.recv(1)
-        udp.send(b"?")
-        wait_until(lambda: outside.ipv4 in [row["client"] for row in edge.ask("denials")], edge.describe)
-        assert publisher.end() == "ECONNRESET"
-
-
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-def test_the_servers_host_cuts_what_a_client_on_the_last_release_keeps(hosts, actor_on, appswitch_command, public):
+def test_the_servers_host_cuts_a_client_on_the_previous_release(hosts, actor_on, appswitch_command, public):
     new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, "0.2.0").released)
+    use(old, Versions(appswitch_command, public).released)
     lab.up()
     db = actor_on(new, "db", tags=["is=secret"])
     db("l = listen(80); cs = []")

@@ -37,12 +37,11 @@ def await_program_count(host, count):
 
 
 @only(OWN)
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
 def test_a_typo_is_refused_but_a_stored_one_decides_as_before(new_switch, udp_on, appswitch_command, public):
-    switch, versions = new_switch(), Versions(appswitch_command, public, "0.2.0")
+    switch, versions = new_switch(), Versions(appswitch_command, public)
     use(switch, versions.released)
     switch.up()
-    apply(switch, DENY + rule("allow", "nme = 'x'") + rule("allow", "", "protocol = 'udp'"))
+    apply(switch, DENY + rule("allow", "nme = 'x'") + rule("allow", "", "protocol = 'udp'"), "--allow-unknown-keys")
     switch.control("down", status=0)
     use(switch, versions.today)
     switch.up()
@@ -165,11 +164,11 @@ def test_a_conflict_is_reported_until_the_next_apply(hosts):
 
 
 @pytest.mark.parametrize("old_founder", [True, False])
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-def test_policies_pass_to_and_from_version_0_2(hosts, appswitch_command, public, old_founder):
+@pytest.mark.not_in("secure", "owners", reason="counts the versions of the policy, which any host applies")
+def test_policies_pass_to_and_from_the_previous_release(hosts, appswitch_command, public, old_founder):
     founder, joiner = lab = hosts(2)
     old, new = lab if old_founder else (joiner, founder)
-    use(old, Versions(appswitch_command, public, "0.2.0").released)
+    use(old, Versions(appswitch_command, public).released)
     founder.up("--node-interface", "eth0")
     apply(founder, "# 1")
     joiner.up("--join", founder.token())

@@ -10,7 +10,6 @@ from appswitch.model.policy.document.reader import read
 from appswitch.table.store import Table
 from support.policies import ALLOWED, DENIED, SERVE, apply, outcome, rule
 from support.program import wait_until
-from support.released import Versions, use
 from system.policy.cluster import DENY, await_policy, own
 
 
@@ -84,35 +83,6 @@ def test_hosts_that_were_away_or_apart_catch_up(hosts):
         assert "does not have it yet" in apply(host, f"# of {host.number}", status=3).stderr
     lab.heal()
     await_policy([two, three], 3)
-
-
-@pytest.mark.slow
-@pytest.mark.not_in("secure", "owners", reason="has a host of a release before 0.3.0")
-def test_beside_the_released_version_policy_and_groups_must_both_allow(hosts, udp_on, appswitch_command, public):
-    new, old = lab = hosts(2)
-    use(old, Versions(appswitch_command, public).released)
-    lab.up()
-    ours, theirs = udp_on(new, "ours", tags=["group=1"]), udp_on(old, "theirs", tags=["group=1"])
-    stranger = udp_on(new, tags=["group=2"])
-    for program, name, other in ((ours, "ours", old), (theirs, "theirs", new)):
-        program(SERVE)
-        other.wait_service(name, count=2)
-
-    assert "supports only groups" in apply(new, "default = 'allow'", status=3).stderr
-    assert "groups only" in new.cli("members")
-    assert outcome(ours, "theirs") == outcome(theirs, "ours") == outcome(stranger, "ours") == ALLOWED
-    assert outcome(stranger, "theirs") == DENIED
-
-    # Its clients' names are not known.
-    ours("l = listen(81)")
-    old.wait_service("ours", 81)
-    theirs("s = call('ours', 81)")
-    ours("s, _ = take(l)")
-    apply(new, rule("allow", "name = '*'") + rule("deny", "name = 'somebody-else'"), "--cut", status=3)
-    assert theirs.errno("s.recv(1)") == "ECONNRESET"
-    assert outcome(ours, "theirs") == ALLOWED
-    assert not set(outcome(theirs, "ours")) & set(ALLOWED)
-    assert new.ask("denials")[-1]["rule"] == "the rule at line 5 of policy 2"
 
 
 @pytest.mark.slow

@@ -7,6 +7,7 @@ from types import SimpleNamespace
 from appswitch.header.datagram import DATA, Datagram
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
+from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets import packets
@@ -56,10 +57,11 @@ def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> 
     )
 
     def refusal(**changes: object) -> object:
-        said = Datagram(DATA, 0, b"", b"another!", 1, 1 << 24, HERE, THERE, 1000, 80, (), b"")
+        said = Datagram(DATA, 0, b"", b"another!", 1, 1 << 24, HERE, THERE, 1000, 80, (), b"", Party("", HERE))
         return RemoteConversations._check_receiver(remote, program, said._replace(**changes))
 
     assert refusal() is None
+    assert refusal(party=None) == (Reason.HOST, "")
     assert refusal(port=81) == (Reason.PORT, "")
     assert refusal(source=pack("::1")) == (Reason.HOST, "")
     assert refusal(source=pack("::1"), destination=pack("::1")) == (Reason.HOST, "")

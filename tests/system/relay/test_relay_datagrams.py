@@ -14,6 +14,7 @@ from appswitch.linux.network import device
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
+from appswitch.model.policy.party import Party
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets import packets
 from appswitch.relay.relay import NEW_CONVERSATION_COST, PACKET_BUDGET
@@ -179,7 +180,21 @@ def test_a_remote_host_cannot_reach_a_program_without_an_identity(bench: Bench) 
     programs = [bench.attach(known), bench.attach(unknown, identity=who)]
     assert bench.relay._udp is not None
     for number, vip in enumerate((known, unknown), start=1):
-        said = Datagram(DATA, 0, b"", b"another!", 1, number << 24, pack(B), pack(vip), 1000, 2000, (), b"payload")
+        said = Datagram(
+            DATA,
+            0,
+            b"",
+            b"another!",
+            1,
+            number << 24,
+            pack(B),
+            pack(vip),
+            1000,
+            2000,
+            (),
+            b"payload",
+            Party("", pack(B)),
+        )
         bench.relay._udp._remote.on_datagram(said, ("192.0.2.1", 7), 0.0)
     assert programs[0].recv(100).endswith(b"payload")
     programs[1].setblocking(False)
@@ -201,10 +216,19 @@ def test_only_the_contacted_remote_peer_may_answer_from_any_port(bench: Bench) -
     away = RemotePeer(("192.0.2.1", 7), life, DATA, 0, pack(vip), 0, pack(B), 69, ())
     across.open_flow(bench.relay._programs.get(1), asked.four_tuple, away, 0.0)
 
-    def hears(kind: int = ANSWER, source: str = B, port: int = 1000, life: bytes = life, group: str = "1") -> bool:
+    def hears(
+        kind: int = ANSWER,
+        source: str = B,
+        port: int = 1000,
+        life: bytes = life,
+        group: str = "1",
+        *,
+        is_known: bool = True,
+    ) -> bool:
         ports = next(bench.numbers) + 5000, port
         tags = (("group", group),) if kind == DATA else ()
-        said = Datagram(kind, 0, b"", life, 1, 1 << 24, pack(source), pack(vip), *ports, tags, b"payload")
+        party = Party("", pack(source), tags) if kind == DATA and is_known else None
+        said = Datagram(kind, 0, b"", life, 1, 1 << 24, pack(source), pack(vip), *ports, tags, b"payload", party)
         across.on_datagram(said, ("192.0.2.1", 7), 0.0)
         try:
             packet = packets.parse(client.recv(100))
@@ -217,6 +241,7 @@ def test_only_the_contacted_remote_peer_may_answer_from_any_port(bench: Bench) -
     assert hears()
     assert hears(DATA)
     assert not hears(DATA, group="2")
+    assert not hears(DATA, is_known=False)
     assert not hears(source=C)
     assert not hears(port=1001)
     assert not hears(life=b"a third!")

@@ -17,6 +17,7 @@ from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.cluster import refusal_lease
 from appswitch.model.cluster.node import LocalNode
+from appswitch.model.policy.party import Party
 from appswitch.model.service import instance_number
 from appswitch.relay.dns import grants, recent_answers
 from appswitch.relay.egress import sockets
@@ -119,7 +120,19 @@ class OtherRelay:
         address, epoch = self._bench.relay._udp._relays.endpoint
         counter = next(self._counters)
         sent = header.Datagram(
-            kind, 0, epoch, self.EPOCH, counter, instance_number(1), pack(A), pack(B), 1000, 80, (), payload
+            kind,
+            0,
+            epoch,
+            self.EPOCH,
+            counter,
+            instance_number(1),
+            pack(A),
+            pack(B),
+            1000,
+            80,
+            (),
+            payload,
+            Party("", pack(A)),
         )
         self._sock.sendto(header.encode(sent, KeyRing(self.KEYS)), address)
         self._run_until(lambda: self._bench.stats["udp_arrived"] == counter)

@@ -2,17 +2,13 @@
 
 import os
 import signal
-import socket
 from contextlib import ExitStack
 from pathlib import Path
 
-from support.hosts import PATIENCE
-from support.program import wait_until
-from support.released import Versions, use
 from support.switch import pids_with_environment
 from system.secure import using
-from system.secure.tunnels import IN_KERNEL, await_tunnel, can_connect, inner, measuring_every, transfers, tunnel_to
-from system.secure.using import TUNNEL_PORT, client, refusal, server
+from system.secure.tunnels import IN_KERNEL, await_tunnel, inner, measuring_every, tunnel_to
+from system.secure.using import TUNNEL_PORT
 
 
 def test_the_faults_are_told_apart(hosts, tmp_path):
@@ -45,33 +41,3 @@ def test_the_faults_are_told_apart(hosts, tmp_path):
         await_tunnel(host, other, state="up", fault=None)
     await_tunnel(three, four, mtu=1420)
     assert "the tunnel to h2 is up again" in one.describe()
-
-
-def test_a_member_of_the_released_version(hosts, udp_on, appswitch_command, public):
-    using.need_wireguard()
-    new, old = lab = hosts(2)
-    for host in lab:
-        use(host, Versions(appswitch_command, public, "0.3.0").released)
-    using.secure(lab)
-    use(new, appswitch_command)
-    new.up("--upgrade")
-    with new.namespace.call(lambda: socket.create_server(("", 6379))):
-        await_tunnel(new, old, state="up", mtu=1420)
-        assert can_connect(old, (inner(new), 6379))
-        new.up("--tunnel-ports", "own")
-        wait_until(lambda: not can_connect(old, (inner(new), 6379)), lambda: "the closed port", PATIENCE)
-    server(udp_on, old, "web")
-    new.namespace.drop(f"udp dport {TUNNEL_PORT} udp length > 1200")  # only the answers are lost
-    await_tunnel(new, old, state="up", mtu=1152)
-    assert transfers(client(udp_on, new), "web")
-    assert tunnel_to(old, new)["state"] == "up"
-    old.namespace.drop('iifname "appswitch*" tcp flags == syn', verdict="reject with tcp reset")
-    await_tunnel(new, old, state="down", fault="firewall")
-    assert "too old to test their tunnels" in new.control("doctor", status=1).stdout
-
-
-def test_the_released_version_cannot_join_with_another_range(hosts, appswitch_command, public):
-    new, old = hosts(2)
-    using.found(new, "--tunnel-range", "10.200.0.0/16")
-    use(old, Versions(appswitch_command, public, "0.3.0").released)
-    assert "too old" in refusal(old, "up", "--join", new.token())

@@ -11,7 +11,6 @@ from appswitch.control.requests import ControlRequest
 from support.delay import slow_link
 from support.hosts import PATIENCE
 from support.program import wait_until
-from support.released import Versions, use
 from system.gateway.edge import GATEWAY, OUTSIDE4, Edge
 from system.kernel.using import await_transport
 from system.secure import using
@@ -95,16 +94,14 @@ def test_upgrades_and_router_restarts_lose_no_connection(hosts, udp_on, kernel_o
     assert [set(caller("outcomes")) for caller in callers.values()] == [{"True"}] * 2
 
 
-def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, public):
+def test_an_interrupted_conversion_is_resumed(hosts, udp_on):
     using.need_wireguard()
-    admin, old, away = lab = hosts(3)
-    versions = Versions(appswitch_command, public, "0.2.0")
-    use(old, versions.released)
+    admin, late, away = lab = hosts(3)
     admin.up("--node-interface", "eth0", "--node-name", "h1", *LEAN)
     token = admin.token()
-    lab.at_once(lambda host: using.join(host, token), [old, away])
+    lab.at_once(lambda host: using.join(host, token), [late, away])
     lab.await_members()
-    server(udp_on, old, "web")
+    server(udp_on, late, "web")
     caller = client(udp_on, admin)
     await_reached(caller, "web")
     caller("held = call('web', 80)")
@@ -112,18 +109,18 @@ def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, 
     def states():
         return [row["state"] for row in admin.cli("trust", "-o", "json")["hosts"]]
 
+    admin.namespace.drop(f"ip saddr {late.ipv4} tcp dport {using.TUNNEL_PORT}")  # so that this host cannot enroll
     request(admin, "init")
     wait_until(lambda: states() == ["enrolled", "waiting", "enrolled"], lambda: str(states()))
     assert "h2 has no certificate" in refusal(admin, "trust", "enforce")
     assert "has an authority already" in refusal(away, "trust", "init")
-    use(old, appswitch_command)
-    old.up("--upgrade")
+    admin.namespace.pass_all()
     wait_until(lambda: states() == ["enrolled"] * 3, lambda: str(states()), PATIENCE)
     using.power_off(away)
     request(admin, "advance", stage=1)
     os.kill(using.pid_of(admin, "supervisor"), signal.SIGKILL)
     await_reached(caller, "web")
-    wait_until(lambda: "not complete" in str(old.ask("status")["problems"]), lambda: str(old.ask("status")))
+    wait_until(lambda: "not complete" in str(late.ask("status")["problems"]), lambda: str(late.ask("status")))
     assert "h3 does not answer" in refusal(admin, "trust", "enforce")
     assert "h3 has not confirmed" in refusal(admin, "trust", "enforce", "--force", status=3)
     assert caller("repeats(held)")

@@ -1,4 +1,4 @@
-"""The names and addresses of an absent host never lead outside, and old versions never run a secure host in clear."""
+"""The names and addresses of an absent host never lead outside."""
 
 import json
 from pathlib import Path
@@ -9,10 +9,9 @@ from appswitch.model.address import unpack
 from appswitch.model.secure.reservation import NOWHERE
 from support.hosts import PATIENCE
 from support.program import wait_until
-from support.released import Versions, use
 from system.names.ending import await_held
 from system.secure import using
-from system.secure.using import LEAN, MARKER, await_reached, client, found, has_marker, join, refusal, server
+from system.secure.using import MARKER, await_reached, client, found, has_marker, join, refusal, server
 from system.service.host_directory import HostWithDirectory
 
 pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
@@ -167,22 +166,13 @@ def test_a_lookup_of_the_other_family_does_not_reach_a_search_domain(hosts, udp_
     assert is_forwarded("db.corp.test.", "AF_INET6")
 
 
-def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_command, public):
-    admin, member = lab = hosts(2)
-    first_secure, before = (Versions(appswitch_command, public, version) for version in ("0.3.0", "0.2.0"))
-    for host in lab:
-        use(host, first_secure.released)
+def test_reservations_hold_behind_a_gateway_and_queries_never_bypass_it(hosts, udp_on):
+    admin, member = hosts(2)
     found(admin, "--egress-gateway")
     join(member, admin.token(), "--egress", "gateway")
     db = server(udp_on, member, "db", ip=ADDRESS)
     admin.wait_service("db", 80, count=2)
-    use(admin, appswitch_command)
-    admin.up("--upgrade")
     assert "seeds" not in json.loads(Path(using.memory(admin)).read_text())
-    lab.await_members()
-    wait_until(lambda: "too old to reserve" in admin.control("reservations").stderr, admin.describe)
-
-    # The upgraded gateway protects even an old host's programs.
     caller = client(udp_on, member)
     gone = server(udp_on, member, "gone", ip=SECOND)
     admin.wait_service("gone", 80, count=2)
@@ -191,15 +181,9 @@ def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_com
     gone.close()
     member.up()
     await_reserved(admin, ("gone", "h2", False))
-    wait_until(lambda: caller(f"reaches('{SECOND}')") and "reserved" in str(admin.ask("denials")), admin.describe)
+    assert caller(f"reaches('{SECOND}')") == "EHOSTUNREACH"
     for actor in (db, caller):
         actor.close()
-    member.cli("down")
-    assert "seeds" in json.loads(Path(using.memory(member)).read_text())
-    use(member, appswitch_command)
-    member.up()
-    lab.await_members()
-
     # Without its gateway, a program's queries do not leave by its own host.
     caller = client(udp_on, member)
     admin.cli("down")
@@ -208,13 +192,3 @@ def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_com
     assert "Temporary failure" in caller("outcome_of(lambda: getaddrinfo('outside.test', 80))")
     assert member.counters()["dns_forwarded"] == forwarded
     caller.close()
-    member.cli("down")
-
-    for host in lab:  # one was migrated by `up --upgrade`, the other by `up`
-        files = {path: path.read_bytes() for path in host.base.glob(f"{Path(host.run_dir).name}.[ct]*")}
-        for versions in (before, Versions(appswitch_command, public)):
-            use(host, versions.released)
-            assert "does not hold a cluster's key" in refusal(host, "up", *LEAN)
-        assert len(files) >= 2
-        assert files == {path: path.read_bytes() for path in files}
-        use(host, appswitch_command)

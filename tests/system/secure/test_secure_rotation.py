@@ -1,7 +1,6 @@
-"""`trust rotate`, and the upgrade from version 0.3.0 that comes before it."""
+"""`trust rotate`, which replaces a secure cluster's authority."""
 
 import asyncio
-import json
 import os
 import signal
 from contextlib import closing
@@ -20,7 +19,6 @@ from appswitch.table.store import Table
 from support.hosts import PATIENCE
 from support.policies import apply
 from support.program import wait_until
-from support.released import Versions, use
 from system.secure import using
 from system.secure.using import await_reached, client, join, refusal, server
 
@@ -121,35 +119,3 @@ def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
     assert authority(admin) == new
     admin.cli("trust", "import", export)
     admin.token()
-
-
-def test_a_cluster_of_0_3_0_upgrades_host_by_host(hosts, appswitch_command, public):
-    admin, two, three = lab = hosts(3)
-    for host in lab:
-        use(host, Versions(appswitch_command, public, "0.3.0").released)
-    using.found(admin)
-    token, revoked = admin.token(), admin.token()
-    admin.cli("token", "revoke", revoked)
-    using.join_under_0_3_0(two, token)
-    before = json.loads(trust_path(admin).read_text())
-    loaded = using.identity(admin)
-    assert (before["format"], len(loaded.ledger.statements)) == (1, len(before["statements"]))
-    assert (loaded.ledger.outdated(), [list(each[:-1]) for each in loaded.tokens]) == (["h1", "h2"], before["tokens"])
-
-    use(admin, appswitch_command)
-    assert "does not support --ephemeral" in refusal(admin, "token", "--ephemeral")
-    admin.up("--upgrade")
-    assert json.loads(trust_path(admin).read_text())["format"] == 1
-    admin.cli("token", "revoke", admin.token())  # a kind of statement that 0.3.0 must not be sent
-    assert json.loads(trust_path(admin).read_text())["format"] == 2
-    assert "is revoked" in refusal(three, "up", "--join", revoked)
-    join(three, token)
-    assert "too old (h2, h3)" in refusal(admin, "trust", "rotate")
-    admin.cli("members", "remove", "h3", "--keep-token")
-    assert "rejected" not in two.cli("logs")
-    use(two, appswitch_command)
-    two.up("--upgrade")
-    wait_until(lambda: not using.identity(admin).ledger.outdated(), admin.describe)
-    assert [row["state"] for row in admin.cli("token", "list", "-o", "json")] == ["valid", "revoked", "revoked"]
-    admin.cli("trust", "rotate")
-    assert authority(two) == authority(admin)

@@ -73,16 +73,6 @@ def join(host, token, *options):
     host.up("--join", token, "--node-name", name_of(host), *LEAN, *options)
 
 
-def join_under_0_3_0(host, token):
-    """Join, and repeat that once as advised if the released version gives up on its tunnel, as it can under load."""
-    try:
-        join(host, token)
-    except AssertionError as error:
-        if "no member answers through the tunnel" not in str(error):
-            raise
-        join(host, token)
-
-
 def secure(lab, *options):
     """All hosts as one secure cluster, whose admin is the first. Returns the token that the others have used."""
     first, *others = lab

@@ -28,12 +28,6 @@ def test_membership_round_trips() -> None:
     assert Membership.of(json.loads(json.dumps(NEW.document()))) == NEW
 
 
-def test_a_file_from_before_key_rings_is_read() -> None:
-    document = NEW.document() | {"secret": bytes(32).hex()}
-    del document["ring"]
-    assert Membership.of(document).ring == Ring.initial(bytes(32))
-
-
 def test_a_file_of_the_first_release_is_read() -> None:
     document = {
         "name": "web1-3f2c",

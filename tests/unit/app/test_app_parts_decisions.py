@@ -50,7 +50,7 @@ def test_needs_never_allow_what_is_denied_without_them():
         label = random.choice(["shop/api", "shop/db", "shop", "pay.shop/db", ""])
         needs = random.sample(["api", "db", "shop/*", "pay.shop/*", "pay.shop/db"], random.randint(0, 3))
         found = party(label, *needs, tags=random.sample(["group=1", "group=2"], random.randint(0, 1)))
-        return random.choice([found] * 8 + [found._replace(groups_only=True), outsider(pack("::9"))])
+        return random.choice([found] * 8 + [outsider(pack("::9"))])
 
     def lax(one):
         return one._replace(tags=tuple(tag for tag in one.tags if tag[0] != app_tags.NEEDS))

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from appswitch.cluster import policy_heads
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.model.address import pack
 from appswitch.model.cluster.gateway import Gateway
@@ -14,9 +15,8 @@ from appswitch.model.identity import Claim
 from appswitch.model.policy.party import Party
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.router.policy_gate import PolicyGate
-from appswitch.switch.policy import owners
 from appswitch.table.cluster import gateways
-from appswitch.table.policy import CAPABILITIES, USERS
+from appswitch.table.policy import USERS
 from support.policies import enforce, owner
 from support.program import wait_until
 from unit.cluster.mirrors import VIP, hosts, row
@@ -122,18 +122,13 @@ def test_an_unauthorized_gateway_denies_all_egress(hosts):
     assert "host a may not be a gateway" in destinations.denial(Party(host="b"), pack("192.0.2.1"), 443, 6)
 
 
-@pytest.mark.parametrize(("announced", "is_old"), [(None, True), (True, True), (["policy", "owners"], False)])
-def test_a_failed_member_is_judged_by_its_last_known_state(hosts, announced, is_old):
-    a, b = hosts
-    a.table.records.put(USERS, CAPABILITIES, announced)
+def test_a_refused_host_keeps_only_its_names_until_it_is_accepted(filled):
+    a, b = filled
+    policy_heads.put_head(a.table, policy_heads.Head("cluster", ["1-0123456789ab"], []))
     b.hear(a.mirror.publish_all())
-    b.table.set_members({"a": {"own": False, "state": "alive"}})
-    assert owners.outdated_members(b.table) == ["a"] * is_old
-    b.mirror.gone("a")
-    b.write()
-    for state, counts in (("failed", True), ("left", False)):
-        members = {
-            name: {"own": False, "state": state} | b.mirror.last_seen(name)._asdict() for name in ("a", "unknown")
-        }
-        b.table.set_members(members)
-        assert owners.outdated_members(b.table) == ["a"] * (is_old and counts)
+    before = usable(b), b.table.records.of_kind(policy_heads.HEAD)
+    assert all(before)
+    b.mirror.set_refused("a", is_refused=True)
+    assert (usable(b), b.table.records.of_kind(policy_heads.HEAD)) == ({"name", "hostname"}, [])
+    b.mirror.set_refused("a", is_refused=False)
+    assert (usable(b), b.table.records.of_kind(policy_heads.HEAD)) == before

@@ -8,7 +8,6 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from appswitch.gossip import tags
 from appswitch.router import reachability
 from appswitch.router.membership import HostAddresses
 
@@ -45,7 +44,7 @@ def test_only_a_members_listed_address_is_tried(changes):
 def test_a_missing_answer_changes_nothing_and_the_problem_ends_with_its_reporter():
     members = Mock()
     members.node.local = SimpleNamespace(name="laptop", address="10.0.0.2", port=1, incarnation=1)
-    members.others.return_value = [SimpleNamespace(name="seed", address="", port=1, meta=tags.pack(reachability.TAG))]
+    members.others.return_value = [SimpleNamespace(name="seed", address="", port=1)]
     reports = []
     checker = reachability.Reachability(members, Mock(here=HostAddresses("10.0.0.2", "10.0.0.2")), reports.append)
 

@@ -97,9 +97,8 @@ def test_the_byte_after_the_header_is_awaited(context, member):
     assert member.result() == errno.ECONNREFUSED
 
 
-@pytest.mark.parametrize("party", [None, outsider(pack("192.0.2.1"))], ids=["nobody", "an outside client"])
-def test_only_a_program_may_go_out(member, party):
-    member.send_header(party)
+def test_only_a_program_may_go_out(member):
+    member.send_header(outsider(pack("192.0.2.1")))
     assert (member.result(), counted()) == (errno.ECONNRESET, {"header_malformed": 1})
 
 

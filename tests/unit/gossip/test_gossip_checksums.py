@@ -1,10 +1,7 @@
 """The checksum in acks repairs a missed update within seconds, and starts few comparisons otherwise."""
 
-import subprocess
-import sys
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -14,7 +11,6 @@ from appswitch.cluster.replica import Replica
 from appswitch.gossip import checksums, wire
 from appswitch.gossip.checksums import MAX_BURST, MAX_DIFFERENCES, PROBES_PER_COMPARISON, Differences
 from appswitch.gossip.settings import LAN
-from support import needs
 
 from .formed import formed, shortcuts
 from .simulator import PORT, Host, World
@@ -128,17 +124,3 @@ def test_a_forgotten_host_leaves_the_checksum() -> None:
     assert reader.checksum != alone
     reader.forget("author")
     assert reader.checksum == alone
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("version", needs.RELEASES)
-def test_released_versions_read_an_ack_with_a_checksum(version: str, tmp_path: Path) -> None:
-    needs.released(tmp_path / "released", version)
-    program = "import sys; from appswitch.gossip import wire; print(wire.decode(sys.stdin.buffer.read()).seq, wire)"
-    printed = subprocess.check_output(
-        [sys.executable, "-c", program],
-        input=wire.encode(wire.Ack(7, checksums.pack(0xFFFFFFFF))),
-        cwd=tmp_path / "released" / "src",
-    )
-    assert printed.startswith(b"7 ")
-    assert bytes(tmp_path) in printed

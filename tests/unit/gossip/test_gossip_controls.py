@@ -154,7 +154,7 @@ def rows_that_got_lost_are_repaired(timings: Timings, without: Callable[[Host], 
     return equal(hosts)
 
 
-def released_hosts_repair_lost_rows_too(timings: Timings, without: Callable[[Host], None]) -> bool:
+def hosts_without_checksums_repair_lost_rows_too(timings: Timings, without: Callable[[Host], None]) -> bool:
     return rows_that_got_lost_are_repaired(timings, no_checksums)
 
 
@@ -206,7 +206,7 @@ CONTROLS = [
     (a_slow_member_accuses_few, {"awareness_max": 1}, no_change),
     (who_is_suspected_hears_of_it_from_whoever_asks, {}, no_buddy),
     (rows_that_got_lost_are_repaired, {"push_pull_interval": 1e9}, no_checksums),
-    (released_hosts_repair_lost_rows_too, {"push_pull_interval": 1e9}, no_change),
+    (hosts_without_checksums_repair_lost_rows_too, {"push_pull_interval": 1e9}, no_change),
     (news_reach_all_in_a_second, {"retransmit_mult": 0}, no_change),
     (everybody_is_asked_in_every_two_rounds, {}, no_rounds),
 ]

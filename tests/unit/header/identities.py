@@ -3,9 +3,11 @@
 import dataclasses
 
 from appswitch.model.address import pack
+from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
 
 CLIENT = pack("100.64.7.7")
+CLIENT_PARTY = Party("web", CLIENT, (), 0, "root", "a")
 
 
 def row(**changes):

@@ -39,7 +39,7 @@ def test_half_a_tag_is_refused(text: bytes) -> None:
 
 
 def test_a_short_proof_is_not_compared() -> None:
-    *ends, fields = proxy2.decode(connection.Sender(bytes).write(RING, row(), CLIENT, 1, row().vip, 80, ()))
+    *ends, fields = proxy2.decode(connection.Sender(bytes).write(RING, row(), CLIENT, 1, row().vip, 80, (), PARTY))
     *others, (kind, proof) = fields
     data = proxy2.encode(*ends, b"".join(proxy2.field(*field) for field in [*others, (kind, proof[:1])]))
     with pytest.raises(MalformedHeader, match="end with its proof"):

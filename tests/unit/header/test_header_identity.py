@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from appswitch.header import connection, proxy2
 from appswitch.header.connection import Header, Sender, encode, verify
 from appswitch.header.keys import KeyRing
+from appswitch.header.party import party_bytes
 from appswitch.header.refused import (
     HeaderRefused,
     MalformedHeader,
@@ -24,13 +25,14 @@ from appswitch.header.refused import (
 from appswitch.header.window import SIZE, Windows
 from appswitch.model.address import MAPPED, pack
 from appswitch.model.identity import MAX_TAGS_SIZE, Refusal, check_tags
-from unit.header.identities import CLIENT, row
+from unit.header.identities import CLIENT, CLIENT_PARTY, row
 
 pytestmark = pytest.mark.security
 
 KEY, OTHER_KEY = b"k" * 32, b"o" * 32
 RING = KeyRing([KEY])
 TAGS = (("env", "prod"), ("group", "1"))
+PARTY_FIELD = 0xE3, party_bytes(CLIENT_PARTY)
 
 BYTES8 = st.binary(min_size=8, max_size=8)
 ADDRESS = st.binary(min_size=4, max_size=4).map(lambda tail: MAPPED + tail)
@@ -49,8 +51,8 @@ HEADERS = st.builds(
     epoch=BYTES8,
     sender=BYTES8,
     counter=st.integers(1, 2**64 - 1),
-    party=st.none(),
-)
+    party=st.just(CLIENT_PARTY),
+).map(lambda header: header._replace(party=header.party._replace(tags=header.tags)))
 
 
 def row_for(header):
@@ -59,7 +61,7 @@ def row_for(header):
 
 def written(service=None, ring=RING, client=CLIENT, server=None, port=80, tags=TAGS):
     service = service or row()
-    return Sender(os.urandom).write(ring, service, client, 4321, server or service.vip, port, tags)
+    return Sender(os.urandom).write(ring, service, client, 4321, server or service.vip, port, tags, CLIENT_PARTY)
 
 
 @given(HEADERS)
@@ -121,8 +123,15 @@ PROOF = connection._PROOF_VALUE.pack(row().instance, row().epoch, b"s" * 8, 1, R
 
 
 def test_foreign_fields_are_ignored():
-    data = signed((0x03, bytes(4)), (0xE0, PROOF), (0x02, b"host"), (0xE1, b"group=1"), (0xEF, b""))
+    data = signed((0x03, bytes(4)), (0xE0, PROOF), (0x02, b"host"), (0xE1, b"group=1"), PARTY_FIELD, (0xEF, b""))
     assert verify(data, RING, row(), Windows()).tags == (("group", "1"),)
+
+
+def test_a_header_must_name_its_client():
+    fields = (0xE0, PROOF), (0xE1, b"group=1")
+    verify(signed(*fields, PARTY_FIELD), RING, row(), Windows())
+    with pytest.raises(MalformedHeader, match="without an identity"):
+        verify(signed(*fields), RING, row(), Windows())
 
 
 @pytest.mark.parametrize(
@@ -216,7 +225,7 @@ def test_a_repeated_header_is_a_replay():
 
 def test_a_refused_header_does_not_enter_the_replay_window():
     service, windows, sender = row(), Windows(), Sender(os.urandom)
-    data = sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS)
+    data = sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS, CLIENT_PARTY)
     for bad in (data[:-1] + bytes([data[-1] ^ 1]), data[:-1]):
         with pytest.raises(HeaderRefused):
             verify(bad, RING, service, windows)
@@ -227,7 +236,7 @@ def test_a_refused_header_does_not_enter_the_replay_window():
 
 def test_headers_that_overtake_each_other_are_all_accepted():
     service, windows, sender = row(), Windows(), Sender(os.urandom)
-    sent = [sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS) for _ in range(SIZE)]
+    sent = [sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS, CLIENT_PARTY) for _ in range(SIZE)]
     random.Random(7).shuffle(sent)
     assert {verify(data, RING, service, windows).counter for data in sent} == set(range(1, SIZE + 1))
 
@@ -238,7 +247,7 @@ def test_a_sender_that_evicts_counters_causes_no_false_replays(monkeypatch):
     windows = [Windows() for _ in services]
     for _ in range(5):
         for service, window in zip(services, windows, strict=True):
-            verify(sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS), RING, service, window)
+            verify(sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS, CLIENT_PARTY), RING, service, window)
     assert len(sender._counters) <= 3
 
 

@@ -82,8 +82,7 @@ def test_a_domain_that_a_release_stored_as_an_unknown_key_never_allows_more():
 def test_rules_without_domains_are_compiled_as_released():
     document = read(rule('name = "db"'))
     [packed], _, columns = msgpack.unpackb(document.compiled)
-    assert ([len(side) for side in msgpack.unpackb(packed)[:2]], len(columns), document.features()) == ([6, 6], 13, {})
-    assert read(POLICY).features() == {"domains": 2}
+    assert ([len(side) for side in msgpack.unpackb(packed)[:2]], len(columns)) == ([6, 6], 13)
 
 
 def test_only_covered_domains_are_reported_as_shadowed():

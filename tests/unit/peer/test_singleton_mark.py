@@ -2,7 +2,6 @@
 
 import os
 import socket
-import zlib
 
 import pytest
 
@@ -36,8 +35,3 @@ def test_a_socket_that_inherits_the_times_of_a_marked_one_has_no_mark(sockets):
     status = os.fstat(marked.fileno())
     os.utime(successor.fileno(), ns=(status.st_atime_ns, status.st_mtime_ns))  # as if it had reused that memory
     assert marked_among(sockets) == [marked]
-
-
-def test_a_mark_of_version_0_8_0_is_found(sockets):
-    os.utime(sockets[0].fileno(), (0, zlib.crc32(LABEL.encode())))
-    assert marked_among(sockets) == [sockets[0]]

@@ -85,15 +85,12 @@ def test_a_vacant_address_of_the_range_may_be_that_of_a_pattern():
 
 def test_the_source_address_of_a_header_is_a_claim_too():
     def allowed(told, source, server=POSTGRES):
-        return decide(
-            POLICY, remote_client(told, source, told.tags if told else (), server.address), server, 80, TCP
-        ).allowed
+        return decide(POLICY, remote_client(told, source, server.address), server, 80, TCP).allowed
 
     assert allowed(ROOT, ROOT.address)
-    assert remote_client(ROOT, link_local(ROOT.address), (), MAIL) == ROOT
+    assert remote_client(ROOT, link_local(ROOT.address), MAIL) == ROOT
     assert not allowed(ROOT, MAIL)
     assert not allowed(ROOT, LOOPBACK4, POSTGRES._replace(address=MAIL))
-    assert (allowed(None, ROOT.address), allowed(None, MAIL)) == (True, False)  # version 0.1.0 names no user or host
 
 
 def test_gateways():

@@ -51,7 +51,7 @@ def some_party(random):
         random.choice(["a", "B"]),
     )
     unknown = dict.fromkeys(random.sample(["name", "address", "uid", "user", "host"], 3))
-    return random.choice([party, party, party, outsider(address), party._replace(**unknown, groups_only=True)])
+    return random.choice([party, party, party, outsider(address), party._replace(**unknown)])
 
 
 def holds(key, word, party):
@@ -90,7 +90,7 @@ def reference(default, rules, client, server, port, protocol):
         if there and selects(source, client, action) and selects(target, server, action):
             found = action, 2 + 4 * number
             break
-    return ("deny", 0) if found[0] != "deny" and (client.groups_only or server.groups_only) and not by_groups else found
+    return found
 
 
 def written(selector):
@@ -112,7 +112,8 @@ def test_verdicts_match_the_reference_and_shadowed_rules_never_decide():
             verdict = decide(policy, client, server, port, TCP if protocol == "tcp" else UDP)
             action = "audit" if verdict.audit else "allow" if verdict.allowed else "deny"
             assert (action, verdict.line) == reference(default, rules, client, server, port, protocol), text
-            assert verdict.line not in shadowed or client.groups_only or server.groups_only, text
+            is_partly_unknown = any(None in party[:6] and not party.outside for party in (client, server))
+            assert verdict.line not in shadowed or is_partly_unknown, text
             seen[action, verdict.line > 1] += 1
     assert len(seen) == 6
     assert min(seen.values()) > 100

@@ -9,7 +9,7 @@ from appswitch.header import scoped_loopback
 from appswitch.header.datagram import DATA, NOBODY, Datagram
 from appswitch.model.address import LOOPBACK4, pack
 from appswitch.model.identity import Claim, Identity
-from appswitch.model.policy.party import outsider
+from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import Access
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.other_hosts.returned_datagrams import MAX_ROUNDS, ReturnedDatagrams, error_payload
@@ -20,7 +20,7 @@ from appswitch.relay.udp.receivers import Destination, Receivers
 VIP = pack("10.0.0.1")
 OTHER_VIP = pack("10.0.0.2")
 OWN_LOOPBACK = scoped_loopback.encode(LOOPBACK4, VIP)
-DATAGRAM = Datagram(DATA, 0, b"", b"", 1, 0, OWN_LOOPBACK, OWN_LOOPBACK, 1000, 80, (), b"")
+DATAGRAM = Datagram(DATA, 0, b"", b"", 1, 0, OWN_LOOPBACK, OWN_LOOPBACK, 1000, 80, (), b"", Party("web", VIP))
 
 
 @pytest.fixture
@@ -80,7 +80,7 @@ def test_strangers_with_the_same_address_share_no_loopback(program: RelayProgram
 def test_a_returned_datagram_is_routed_again_but_not_forever(program: RelayProgram) -> None:
     returned = ReturnedDatagrams()
     hop = SimpleNamespace(to=program, rewrite=FourTuple(VIP[12:], 80, VIP[12:], 1000))
-    assert returned.recover(DATAGRAM._replace(kind=NOBODY), b"key", hop, 0.0) is None  # as older hosts send it
+    assert returned.recover(DATAGRAM._replace(kind=NOBODY), b"key", hop, 0.0) is None
     error = DATAGRAM._replace(kind=NOBODY, payload=error_payload(DATAGRAM))
     for _ in range(MAX_ROUNDS):
         _, packet = returned.recover(error, b"key", hop, 0.0)

@@ -7,6 +7,7 @@ import msgpack
 import pytest
 from cryptography import x509
 
+from appswitch import release
 from appswitch.cluster import token as token_text
 from appswitch.cluster.replica import SIGNATURE, Replica
 from appswitch.cluster.ring import Ring
@@ -147,14 +148,14 @@ def test_what_an_admin_refuses_to_certify(tmp_path):
 
     def refused(reason, request=request, **fields):
         with pytest.raises(Untrusted, match=reason):
-            enrollment.admit(admin, {"request": request, **fields}, keys, ["b", "c", "b c"])
+            enrollment.admit(admin, {"request": request, "release": release.NUMBER, **fields}, keys, ["b", "c", "b c"])
 
     refused("only by a token")
     refused("does not have the cluster's key", key=bytes(32))
     refused("only by a token", certificates.make_request(signer, "absent", bytes(32)), key=proof)
     refused("cannot be a host's name", certificates.make_request(signer, "b c", bytes(32)), key=proof)
     refused("not signed by its key", request.replace(signer.public, Signer.generate().public), key=proof)
-    enrollment.admit(admin, {"request": request, "key": proof}, keys, ["b"])
+    enrollment.admit(admin, {"request": request, "release": release.NUMBER, "key": proof}, keys, ["b"])
     refused("certified as b before", certificates.make_request(signer, "c", bytes(32)), key=proof)
     admin.ledger.add(ledger.removal(admin.admin, signer.public))
     refused("certified as b before", key=proof)

@@ -62,11 +62,9 @@ def test_an_admin_decides_nothing_while_another_replaces_the_authority(tmp_path)
     assert policy_signatures.rotating_admin(str(path)) == "b"
 
 
-def test_after_a_checkpoint_old_versions_cannot_join_and_a_dropped_host_knows_why(tmp_path):
+def test_after_a_checkpoint_a_dropped_host_knows_why(tmp_path):
     identity, _ = admin_with_member(path := tmp_path / "cluster")
     identity.ledger.add(statements.checkpoint_statement(identity.admin, Checkpoint(b"", 2, frozenset())))
-    with pytest.raises(Untrusted, match="too old"):
-        join(identity, path)
     identity.save()
     assert "was removed" in removal_message(load(str(path), SimpleNamespace(label="test")))
 

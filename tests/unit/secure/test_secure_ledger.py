@@ -56,7 +56,7 @@ def test_the_ledger_stays_small_and_forgets_no_removal(seed, monkeypatch):
     monkeypatch.setattr(compaction, "RETAINED", 1)
     world = World(seed, "abcd")
     random, books = world.random, world.books
-    for number in range(5):  # as version 0.3.0 would, with the same serials on both admins
+    for number in range(5):  # without an issuer, and with the same serials on both admins
         world.certify(books["ab"[number % 2]], f"old{number}")
     world.sync("a", "b")
     world.sync("a", "c")
@@ -106,14 +106,12 @@ def test_what_a_checkpoint_must_not_forget(monkeypatch):
         book.add(statements.removal(world.admin, world.key(name), HostRemoval(name == "keeping", time)))
     world.sync("a", "b")
     assert not compaction.droppable(other, world.key("b"), has_all_admins=True)  # "a" may have issued more
-    book.add(book.endpoint_statement(world.signers["c"], PLACE._replace(level=1)))
-    assert not compaction.compact(book, world.admin, own, 0, has_all_admins=True)
     book.add(book.endpoint_statement(world.signers["c"], PLACE))
     book.merge(compaction.compact(book, world.admin, own, 0, has_all_admins=True, tokens=["burning", "keeping"]))
     assert book.revoked_tokens() == {"burning"}
     world.sync("a", "b")
     assert sorted(other.members) == ["a", "b", "c"]  # the second certificate of "twice" is still removed
-    for name in ("old1", "old2"):  # any admin of version 0.3.0 may have issued more of these
+    for name in ("old1", "old2"):  # these name no issuer, so any admin may have issued more
         world.certify(other, name)
         other.add(statements.removal(world.admin, world.key(name)))
     assert not compaction.droppable(other, world.key("c"), has_all_admins=False)

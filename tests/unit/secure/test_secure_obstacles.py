@@ -12,6 +12,7 @@ import pytest
 from appswitch.cluster import policy_heads
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
+from appswitch.control.requests import ManageTrust
 from appswitch.features.secure.files import identity_files, reservation_file, trust_file
 from appswitch.features.secure.router import auditing, clones, enrollment, probes, rotation, trust
 from appswitch.features.secure.router.exchange import LedgerSync
@@ -20,7 +21,6 @@ from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.router.reenrollment import Reenrollment
 from appswitch.features.secure.router.upkeep import AdminUpkeep
 from appswitch.features.secure.trust import compaction, issued_tokens, statements
-from appswitch.features.secure.trust.certificates import CertificateRequest
 from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer
 from appswitch.features.secure.trust.statements import HostEndpoint
@@ -56,13 +56,6 @@ def refusing():
         yield sock.getsockname()
 
 
-def add_outdated_admin(admin):
-    ledger, signer = admin.ledger, Signer.generate()
-    ledger.add(ledger.certificate(admin.signer, CertificateRequest("old", signer.public, signer.public), ""))
-    ledger.add(ledger.endpoint_statement(signer, ENDPOINT._replace(level=0)))
-    return signer
-
-
 def test_a_join_names_the_admin_that_it_cannot_reach(tmp_path, refusing):
     with pytest.raises(SwitchError, match=rf"admin host at 127.0.0.1, TCP port {refusing[1]} \(Connection refused"):
         asyncio.run(enrollment.enroll(str(tmp_path / "cluster"), new_keys("test"), "b", refusing, bytes(32), {}))
@@ -93,15 +86,10 @@ def test_a_probe_that_is_closed_early_has_no_answer():
 
 def test_a_cluster_gets_no_second_authority(tmp_path, table, refusing):
     table.records.apply_all([("b", (trust.AUTHORITY, ""), msgpack.packb([bytes(32), *refusing]))])
-    reply = asyncio.run(trust.Trust(SETTINGS, str(tmp_path / "cluster"), table, None).answer({"action": "init"}, []))
+    reply = asyncio.run(
+        trust.Trust(SETTINGS, str(tmp_path / "cluster"), table, None).answer(ManageTrust(action="init").message(), [])
+    )
     assert "b has begun to convert" in reply["error"]
-
-
-def test_a_token_is_not_kept_if_an_outdated_admin_would_revoke_it(admin):
-    add_outdated_admin(admin)
-    with pytest.raises(SwitchError, match=r"too old for --keep-token \(old\)"):
-        admin.run("remove", name="b", keep_token=True)
-    assert "b" in admin.ledger.members
 
 
 def test_a_rotation_does_not_lose_another_hosts_newer_policy(admin, table):
@@ -118,20 +106,14 @@ def test_a_rotation_is_no_success_until_the_policy_is_signed_again(admin, table,
         admin.run("announce")
 
 
-def test_former_hosts_are_dropped_only_when_no_member_is_outdated(admin, monkeypatch):
+def test_former_hosts_are_dropped(admin, monkeypatch):
     monkeypatch.setattr(compaction, "MAX_FORMER", 1)
     monkeypatch.setattr(compaction, "RETAINED", 1)
     former = [admin.certify(name) for name in "cd"]
     for key in former:
         admin.ledger.add(statements.removal(admin.signer, key))
-    outdated = add_outdated_admin(admin)
     upkeep = AdminUpkeep(admin.member, None)
 
-    asyncio.run(upkeep._compact())
-    assert "too old (old)" in upkeep.problems["size"]
-    assert admin.ledger.about(former[0])
-
-    admin.ledger.add(admin.ledger.endpoint_statement(outdated, ENDPOINT._replace(is_admin=False)))
     asyncio.run(upkeep._compact())
     assert upkeep.problems == {}
     assert admin.ledger.about(former[0]) == []

@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock, Mock
 import msgpack
 import pytest
 
+from appswitch import previous_release, release
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import audit_log, reservation_file, trust_file
 from appswitch.features.secure.router import enrollment, tls, trust
@@ -260,12 +261,19 @@ def test_a_signature_that_is_not_base64_authorizes_nothing(admin):
     assert not security.verify_request(0, request, signature[:5])
 
 
-def test_a_host_that_knows_only_the_default_range_cannot_join_another(admin):
-    admin.ledger.authority.network = IPv4Network("192.0.2.0/24")
+@pytest.mark.parametrize(
+    ("fields", "reason"),
+    [
+        ({}, "host c is too old for this cluster: upgrade it to 0.9.0 first"),
+        ({"release": release.NUMBER + 2, **previous_release.ENROLLMENT_FIELDS}, "more than one release newer"),
+        (previous_release.ENROLLMENT_FIELDS, "only by a token"),
+        ({"release": release.NUMBER + 1}, "only by a token"),
+    ],
+)
+def test_an_incompatible_host_gets_no_certificate(admin, fields, reason):
     message = {"request": certificates.make_request(Signer.generate(), "c", os.urandom(32))}
-    for is_new, reason in ((False, "too old for a cluster with --tunnel-range"), (True, "only by a token")):
-        with pytest.raises(Untrusted, match=reason):
-            enrollment.admit(admin.identity, message | {"any_range": is_new}, None, ())
+    with pytest.raises(Untrusted, match=reason):
+        enrollment.admit(admin.identity, message | fields, None, ())
 
 
 def test_a_removal_that_a_new_authority_has_undone_is_no_success(admin):

@@ -102,12 +102,12 @@ def test_names_and_aliases_are_reserved_before_their_rows_are_written(tmp_path):
         )
 
 
-def test_a_secure_members_file_of_the_old_format_counts_as_unsaved(tmp_path):
+def test_a_secure_members_file_is_read_with_either_key_for_its_seeds(tmp_path):
     path, member = tmp_path / "cluster.json", Membership("h1", "label", Ring.initial(bytes(32)), secure=True)
     file = MembershipFile(str(path), None)
     path.write_text(json.dumps(member.document()))
     file.load()
-    assert not file.is_up_to_date(member)
+    assert file.is_up_to_date(member)
     membership.save(str(path), member)
     file.load()
     assert file.is_up_to_date(member)

@@ -1,4 +1,4 @@
-"""The table with an older release's databases, missing files, stale writers and full rings."""
+"""The table with missing files, stale writers and full rings."""
 
 import os
 from contextlib import closing
@@ -23,39 +23,12 @@ from unit.header.identities import CLIENT, row
 
 ADDRESS = pack("192.0.2.7")
 WEB = Identity("web", CLIENT, (), 0)
-NEWER_DATABASES = (
-    b"record indexes",
-    b"reservations",
-    b"trust",
-    b"cluster-ips",
-    b"cluster-ip-names",
-    b"sandboxes",
-    b"former addresses",
-    b"own ports",
-)
 
 
 @pytest.fixture
 def table(tmp_path):
     with closing(store.Table(str(tmp_path / "table"))) as table:
         yield table
-
-
-def test_a_reader_finds_nothing_in_databases_that_an_older_release_lacks(tmp_path):
-    store.Table(str(tmp_path)).close()
-    with lmdb.open(str(tmp_path), max_dbs=32, sync=False) as env, env.begin(write=True) as txn:
-        for name in NEWER_DATABASES:
-            txn.drop(env.open_db(name, txn, create=False))
-    with closing(store.Table(str(tmp_path), readonly=True)) as old:
-        assert old.instances.at(ADDRESS) == []
-        assert old.reservations.all() == {}
-        assert old.trust.authority() is None
-        assert old.cluster_ips.get(ADDRESS, 80) is None
-        assert old.cluster_ips.last_reported(ADDRESS, 80) is None
-        assert old.cluster_ips.named("web") == []
-        assert old.engine_namespaces.under(ADDRESS) == []
-        assert old.former_addresses.all() == []
-        assert old.own_ports.get(WEB, 80) is None
 
 
 def test_a_damaged_table_is_not_taken_for_a_full_disk(tmp_path):

@@ -24,7 +24,7 @@ from appswitch.table import codec
 from appswitch.table.cluster.record_index import INSTANCE
 from appswitch.table.held_names import held
 from appswitch.table.holds import STOPPED
-from appswitch.table.policy import CAPABILITIES, USERS
+from appswitch.table.policy import PRESENT, USERS
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from support.policies import enforce, owner
@@ -169,8 +169,8 @@ def test_a_reservation_can_be_selected_by_its_name_or_address():
         ("user = 7", "", {}, True),
         ("user = 8", "", {}, False),
         ("user = 'ann'", "", {}, False),
-        ("user = 'ann'", "h2", {CAPABILITIES: [], "7": "ann"}, True),
-        ("user = 'ann'", "h2", {CAPABILITIES: []}, False),
+        ("user = 'ann'", "h2", {PRESENT: [], "7": "ann"}, True),
+        ("user = 'ann'", "h2", {PRESENT: []}, False),
         ("user = 'ann'", "h2", {}, True),
         ("user = 'ann', host = 'h3'", "h2", {}, False),
     ],

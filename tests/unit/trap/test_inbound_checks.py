@@ -17,7 +17,7 @@ from appswitch.trap import memory
 from appswitch.trap.inbound import arrivals, successors
 from support.program import DEADLINE
 from unit.header.datagrams import RING
-from unit.header.identities import CLIENT, row
+from unit.header.identities import CLIENT, CLIENT_PARTY, row
 
 pytestmark = pytest.mark.security
 
@@ -49,7 +49,7 @@ def test_a_valid_header_is_refused_once_replays_can_no_longer_be_detected(connec
     monkeypatch.setattr(memory, "monitor", Mock(is_low=lambda: False))
     client, accepted = connection
     worker, closed = Mock(hosts=Mock(ring=RING), programs={}), Mock(row=replace(row(), state=DOWN), real_port_fd=-1)
-    client.sendall(Sender(os.urandom).write(RING, row(), CLIENT, 1, row().vip, 80, ()))
+    client.sendall(Sender(os.urandom).write(RING, row(), CLIENT, 1, row().vip, 80, (), CLIENT_PARTY))
     accepted.recv(1, socket.MSG_PEEK)
     arrivals.Arrivals(Mock()).admit(worker, closed, accepted, SOURCE)
     assert_reset(client, accepted)

@@ -30,8 +30,8 @@ def _manage(action: str, values: Values, args: list[str]) -> int:
 def _row(key: Row) -> tuple[object, ...]:
     missing = [f"{host['host']} ({host['state']})" for host in key["missing"]]
     purpose = "encrypt, decrypt" if key["primary"] else "decrypt"
-    # "worn" is the used fraction of the packets that one key may encrypt. Version 0.1.0 does not report it.
-    usage = f"{100 * key['worn']:.0f} %" if "worn" in key else None
+    # "worn" is the used fraction of the packets that one key may encrypt.
+    usage = f"{100 * key['worn']:.0f} %"
     return (key["key"], purpose, usage, f"{key['hosts']}/{key['of']}", missing)
 
 

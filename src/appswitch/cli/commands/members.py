@@ -1,5 +1,6 @@
 """`appswitch members`: lists the hosts of the cluster, or removes one."""
 
+from appswitch import release
 from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.commands import trust
 from appswitch.cli.key_replacement import replace_keys
@@ -9,6 +10,7 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ManageTrust
+from appswitch.model.cluster import host_release
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
 _DROPPABLE = "KIND PROGRAMS TAGS SINCE SERVICES VERSION"
@@ -60,7 +62,7 @@ def _list(values: Values, _: list[str]) -> int:
         (
             row["name"],
             (row.get("tunnel") or {}).get("endpoint") or row["address"],
-            row["state"] + (",drained" if row.get("drained") else ""),
+            row["state"] + ",drained" * row["drained"] + ",incompatible" * bool(row.get("incompatible")),
             age_since(row["since"]),
             row["services"],
             row["programs"],
@@ -72,8 +74,9 @@ def _list(values: Values, _: list[str]) -> int:
         )
         for row in members
     ]
-    if any(row.get("policy") for row in members) and any(row.get("groups_only") for row in members):
-        warn("a host supports only groups: between it and the others, the policy and the groups must both allow")
+    refused = {row["name"]: row["release"] or release.TOO_OLD for row in members if row.get("incompatible")}
+    for text in host_release.refusals(refused):
+        warn(printable(text))
     if not any(row.get("tunnel") for row in members):
         return report(values, members, _HEADER, rows, _DROPPABLE)
     with_tunnel = [(*cells, _tunnel_cell(row)) for cells, row in zip(rows, members, strict=True)]
@@ -86,8 +89,6 @@ def _tunnel_cell(row: Row) -> str | None:
 
 
 def _policy_cell(row: Row) -> str | None:
-    if row.get("groups_only"):  # its version has no policies, and decides access by group tags alone
-        return "groups only"
     return f"{row['policy'] or '-'} (error: see status)" if row.get("policy_error") else row.get("policy")
 
 
@@ -103,10 +104,11 @@ _LIST = Subcommand(
 While this host's router does not work, this host is failed and the others are unknown.
 
 JSON: [{name, address, port (the gossip port), state, since (ISO 8601: the last change of state), services, programs
-(counts), own (true for this host), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the
+(counts), own (true for this host), version (of AppSwitch), release (its number, or null), incompatible (that release
+is too old or too new, so this host refuses its traffic), kind (switch or serf), tags (Serf's, by name), policy (the
 ID in force there, or null), policy_error: {id, text} or null, policy_cut (the result of `policy apply --cut`): {id,
 ended, unjudged} or null, drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
-groups_only (its version has no policies), gateway: [ingress, egress], tunnel: {state: up | down | unknown, fault:
+groups_only (always false), gateway: [ingress, egress], tunnel: {state: up | down | unknown, fault:
 udp-port | tcp-port | firewall | mtu | route | remote-route | wireguard | remote-wireguard | host | null, mtu, address,
 endpoint, port, probe_port, admin} or null}].
 The list is empty outside a cluster. In a secure cluster, address is the one in the tunnel. Members of kind serf belong

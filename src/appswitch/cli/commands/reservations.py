@@ -28,8 +28,8 @@ _COLUMNS = Columns(
 
 
 def _has_ended(row: Row) -> bool:
-    """Return whether a row is that of an ended program, and not of an absent host. Up to 0.7.0, none is."""
-    return row.get("expires_in") is not None
+    """Return whether a row is that of an ended program, and not of an absent host."""
+    return row["expires_in"] is not None
 
 
 def _list(values: Values, _: list[str]) -> int:
@@ -37,11 +37,7 @@ def _list(values: Values, _: list[str]) -> int:
 
 
 def _fetch(values: Values) -> list[Row]:
-    result = ask(values, ListReservations())
-    if (outdated := result["outdated"]) and not values.flag("--watch"):
-        hosts = _listed(outdated)
-        warn(f"too old to reserve anything, so their programs can still fall back to the clear: {hosts}; upgrade them")
-    return list(result["reservations"])
+    return list(ask(values, ListReservations())["reservations"])
 
 
 def _release(values: Values, targets: list[str]) -> int:

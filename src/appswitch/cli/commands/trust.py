@@ -97,7 +97,7 @@ def _enforce(values: Values, _: list[str]) -> int:
         if readiness["obstacles"] and not force:
             raise SwitchError(
                 printable(f"nothing was changed, because {'; '.join(readiness['obstacles'])}: ")
-                + "see `appswitch doctor`; upgrade or start those hosts, open their ports, or add --force"
+                + "see `appswitch doctor`; start those hosts, open their ports, or add --force"
             )
         members = [row for row in ask(values, ListMembers()) if row["kind"] == "switch"]
         live = {row["name"] for row in members if row["state"] == "alive" and row["tunnel"]}
@@ -119,7 +119,7 @@ def _rotate(values: Values, _: list[str]) -> int:
     before, deadline = ask(values, GetTrustStatus()), time.monotonic() + _STEP_TIMEOUT
     # A host that has just failed is an obstacle until gossip notices.
     while obstacle := ask_own(values, ManageTrust(action="rotate", force=values.flag("--force"))):
-        if time.monotonic() > deadline or "too old" in obstacle:
+        if time.monotonic() > deadline:
             raise SwitchError(printable(f"nothing was changed, because {obstacle}"))
         time.sleep(_RETRY_INTERVAL)
     try:
@@ -276,7 +276,7 @@ COMMAND = ParentCommand(
     (_STATUS, _INIT, _ENFORCE, _ROTATE, _EXPORT, _IMPORT),
     (RUN_DIR,),
     """
-A new cluster needs only `appswitch up --secure`. To convert a running one, upgrade all hosts, run init, compare the
+A new cluster needs only `appswitch up --secure`. To convert a running one, run init, compare the
 fingerprints that `appswitch trust` shows on the hosts, and run enforce. Each step can be repeated if it was
 interrupted.""",
     default="status",

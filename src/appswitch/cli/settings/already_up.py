@@ -12,7 +12,7 @@ from appswitch.cli import readiness
 from appswitch.cli.commands.join import membership_message, warn_if_unreachable
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.parsing.options import Values
-from appswitch.cli.settings import saved, startup
+from appswitch.cli.settings import cluster_upgrade, saved, startup
 from appswitch.cli.settings.sources import Config
 from appswitch.cli.which_switch import ALREADY_UP
 from appswitch.control import client
@@ -60,6 +60,8 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
     """Make each change and yield its description. Whatever can be checked is checked before the first change."""
     switch, keep_settings = _read_settings(run_dir), values.flag("--keep-settings")
     tunnel = {key: text for key, text in config.cluster.request().items() if key.startswith("tunnel_")}
+    if values.flag("--upgrade"):
+        cluster_upgrade.check(run_dir)
     if not keep_settings:
         diff = _check(values, switch, config)
         node = {key: text for key, text in config.cluster.request().items() if key not in ("token", *tunnel)}

@@ -2,8 +2,7 @@
 
 A *refusal lease* is one host's promise to another that a port stays closed for `DURATION`, unless it withdraws the
 lease first. The holder counts that time from its request, and the granting host from the request's arrival, so the
-holder's time always ends first. A message is the payload of an ASK between relays. Hosts up to 0.5.0 ignore it, so they
-grant no lease.
+holder's time always ends first. A message is the payload of an ASK between relays.
 
 Renewing the lease costs two packets for each host every 1.5 seconds, however often the clients try.
 

@@ -6,7 +6,7 @@ one of its ports. Of those that the gateway allows, the one with the earliest lo
 If two services publish the same port, the first keeps it until its programs exit.
 """
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from appswitch.model.address import is_loopback, pack, unpack
@@ -130,18 +130,8 @@ def instances(
     own_host: str,
     *,
     v4: bool,
-    cannot_publish: Callable[[str], bool] = lambda _: False,
 ) -> list[Service]:
-    """Return the rows that get a port's clients of one family. `own_host` is this host's member name.
-
-    `cannot_publish` is true for hosts of version 0.1.0. There, instances with a publisher's name and user count too.
-    """
-    owners = {(publication.name, publication.uid) for publication in held}
+    """Return the rows that get a port's clients of one family. `own_host` is this host's member name."""
     programs = {(publication.host, publication.program) for publication in held}
-
-    def is_published(row: Service) -> bool:
-        if (row.host or own_host, row.program) in programs:
-            return True
-        return (row.name, row.uid) in owners and cannot_publish(row.host)
-
-    return [row for row in rows if is_published(row) and not row.own_only and row.accepts_family(v4=v4)]
+    published = (row for row in rows if (row.host or own_host, row.program) in programs)
+    return [row for row in published if not row.own_only and row.accepts_family(v4=v4)]

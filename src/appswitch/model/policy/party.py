@@ -2,6 +2,7 @@
 
 from typing import Any, NamedTuple
 
+from appswitch import previous_release
 from appswitch.model.address import pack, unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.engine_tags import unscoped
@@ -15,9 +16,8 @@ class Party(NamedTuple):
     """One side of a connection. An attribute is None if it is unknown, and "" if it is known to be absent.
 
     `address` is the virtual IP, or the real address if the party is `outside` AppSwitch. `user` is the name of `uid` on
-    the party's own host. `groups_only` is true if that host's version knows only the group rule. `source` is the
-    address that a remote client presents to its server, if that differs from `address`. `domains` has the DNS names
-    by which a client has looked up an outside server's address.
+    the party's own host. `source` is the address that a remote client presents to its server, if that differs from
+    `address`. `domains` has the DNS names by which a client has looked up an outside server's address.
     """
 
     name: str | None = None
@@ -27,7 +27,6 @@ class Party(NamedTuple):
     user: str | None = None
     host: str | None = None
     outside: bool = False
-    groups_only: bool = False
     source: bytes | None = None
     domains: tuple[str, ...] = ()
 
@@ -44,15 +43,23 @@ class Party(NamedTuple):
     def document(self) -> list[Any]:
         """Return the JSON form of a program's party."""
         assert self.address is not None
-        return [self.name, unpack(self.address), self.tags, self.uid, self.user, self.host, self.groups_only]
+        return [
+            self.name,
+            unpack(self.address),
+            self.tags,
+            self.uid,
+            self.user,
+            self.host,
+            *previous_release.PARTY_FIELDS,
+        ]
 
     @classmethod
     def from_document(cls, document: object) -> Party:
         """Parse the result of `document`. Raises ValueError or TypeError if it is malformed."""
         match document:
-            case [str(name), str(address), list(tags), int(uid), str() | None as user, str(host), bool(old_host), *_]:
+            case [str(name), str(address), list(tags), int(uid), str() | None as user, str(host), *_]:
                 pairs = tuple((str(key), str(value)) for key, value in tags)
-                return cls(name, pack(address), pairs, uid, user, host, groups_only=old_host)
+                return cls(name, pack(address), pairs, uid, user, host)
         raise ValueError("these are not the attributes of a program")
 
 

@@ -55,7 +55,7 @@ class Selector(NamedTuple):
         )
 
     def stored_fields(self) -> tuple[object, ...]:
-        """Return the fields to store. Without `domains`, they are those that versions up to 0.3.0 read."""
+        """Return the fields to store. Empty `domains` are left out."""
         return self[:] if self.domains else self[:-1]
 
 

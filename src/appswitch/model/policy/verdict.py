@@ -7,12 +7,11 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from appswitch.limits.bounded_dict import BoundedDict
-from appswitch.model.address import is_link_local, is_loopback
+from appswitch.model.address import is_loopback
 from appswitch.model.apps import app_tags
 from appswitch.model.apps.app_tags import from_different_files, strict_denial
-from appswitch.model.capabilities import CURRENT
 from appswitch.model.containers.engine_tags import is_reserved, isolation_reason
-from appswitch.model.identity import Identity, Tags, link_local, vip_behind
+from appswitch.model.identity import Identity, link_local, vip_behind
 from appswitch.model.options import forwarder_tags
 from appswitch.model.policy.groups import GROUP, Verdict, check
 from appswitch.model.policy.owners import NO_OWNERS, Owners
@@ -24,6 +23,7 @@ from appswitch.model.service import Service
 _MAX_CACHED_VERDICTS = 10_000
 _ITSELF = Verdict(True, "a program may always reach itself")
 _NOT_ITS_USER = Verdict(False, "it forwards through an ssh login, so it serves only its own user on its own host")
+_INCOMPATIBLE = Verdict(False, "the client's host runs an incompatible release: see `appswitch members`")
 _OUTSIDE = Verdict(True, "groups do not apply to the outside")
 
 
@@ -76,8 +76,6 @@ def decide(
     else:
         description = f"the default at line {policy.default_line} of {policy.title}"
         verdict = Verdict(policy.default == ALLOW, description, False, policy.default_line)
-    if verdict.allowed and not by_groups.allowed and (client.groups_only or server.groups_only):
-        return Verdict(False, f"{by_groups.rule}, and one side's host supports only groups")
     return verdict
 
 
@@ -85,7 +83,7 @@ class Access:
     """A snapshot of the policy and of the facts that it needs about hosts, with a cache of verdicts.
 
     `host` is this host's name. `user_name` returns the name of a uid on a host ("" for this one), or None if it is
-    unknown. `capabilities` returns the features that a host supports.
+    unknown. The clients of `refused_hosts` are denied, whatever the policy says.
     """
 
     def __init__(
@@ -93,9 +91,10 @@ class Access:
         policy: Policy | None = None,
         host: str = "",
         user_name: Callable[[str, int], str | None] = lambda host, uid: None,
-        capabilities: Callable[[str], Collection[str]] = lambda host: CURRENT,
+        refused_hosts: Collection[str] = (),
     ) -> None:
-        self.policy, self.host, self.user_name, self.capabilities = policy, host, user_name, capabilities
+        self.policy, self.host, self.user_name = policy, host, user_name
+        self._refused_hosts = refused_hosts
         self._verdicts = BoundedDict[tuple[Party, Party, int, int, bool], Verdict](_MAX_CACHED_VERDICTS, evict_all=True)
 
     @property
@@ -104,14 +103,12 @@ class Access:
         policy = self.policy
         return policy is not None and (not policy.rules.is_empty or policy.default != GROUP or bool(policy.owners))
 
-    def groups_only(self, host: str) -> bool:
-        """Return whether a host's version predates policies. Its relay drops datagrams that carry a party."""
-        return "policy" not in self.capabilities(host)
-
     def verdict(self, client: Party, server: Party, port: int, protocol: int, *, routed: bool = False) -> Verdict:
         key = client, server, port, protocol, routed
         if (verdict := self._verdicts.get(key)) is None:
-            verdict = self._verdicts[key] = decide(self.policy, *key)
+            verdict = self._verdicts[key] = (
+                _INCOMPATIBLE if client.host in self._refused_hosts else decide(self.policy, *key)
+            )
         return verdict
 
     def admits_clients_of(self, server: Party, other: Party, port: int, protocol: int) -> bool:
@@ -136,12 +133,8 @@ class Access:
     def party(self, program: Identity | Service) -> Party:
         """Return the party of a local program, or of an instance on any host."""
         host = program.host if isinstance(program, Service) else ""
-        name, user, groups_only = program.name or "", self.user_name(host, program.uid), self.groups_only(host)
-        return Party(name, program.vip, program.tags, program.uid, user, host or self.host, groups_only=groups_only)
-
-    def party_for(self, host: str, program: Identity) -> Party | None:
-        """Return the party to put into datagrams for `host`, or None if that host does not support it."""
-        return None if self.groups_only(host) else self.party(program)
+        user = self.user_name(host, program.uid)
+        return Party(program.name or "", program.vip, program.tags, program.uid, user, host or self.host)
 
 
 def _built_in(server: Party) -> Party:
@@ -151,15 +144,11 @@ def _built_in(server: Party) -> Party:
     return server._replace(tags=tuple(tags))
 
 
-def remote_client(reported: Party | None, source: bytes, tags: Tags, vip: bytes) -> Party:
-    """Return the client of a header or datagram that arrived for `vip`. Version 0.1.0 sends no `reported` party."""
-    if reported is not None:
-        if source == reported.address or reported.outside or reported.address is None:
-            return reported
-        visible = vip if is_loopback(source) else vip_behind(source)
-        if visible == reported.address or source == link_local(reported.address):
-            return reported
-        return reported._replace(source=visible)
-    # An IPv4 link-local source may stand for any IPv6 virtual IP, so the address is unknown.
-    address = vip if is_loopback(source) else None if is_link_local(source) else vip_behind(source)
-    return Party(address=address, tags=tags, groups_only=True)
+def remote_client(reported: Party, source: bytes, vip: bytes) -> Party:
+    """Return the client of a header or datagram that arrived from `source` for `vip`."""
+    if source == reported.address or reported.outside or reported.address is None:
+        return reported
+    visible = vip if is_loopback(source) else vip_behind(source)
+    if visible == reported.address or source == link_local(reported.address):
+        return reported
+    return reported._replace(source=visible)

@@ -26,7 +26,7 @@ class Version(NamedTuple):
     """One version of the policy. The field names are JSON keys.
 
     `time` (ISO 8601), `user`, `host` and `note` are informational. With `cut`, applying it closes the connections that
-    it forbids. `ancestors` is None in versions applied by 0.2.0, which ignores the field.
+    it forbids. `ancestors` is None in versions that were stored without it.
     """
 
     number: int

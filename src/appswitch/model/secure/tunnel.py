@@ -59,7 +59,7 @@ def network_of(label: str) -> IPv4Network:
 
 
 def default_ports(label: str) -> str:
-    """Return the cluster's default port mode. One that 0.3.0 or earlier created has no range in its label."""
+    """Return the cluster's default port mode. One whose label has no range has all ports open."""
     return OWN_PORTS if _range_in(label) else ALL_PORTS
 
 

@@ -59,7 +59,7 @@ def listens_on(ports: Sequence[int]) -> str:
 
 
 def _names_of(row: Mapping[str, Any]) -> tuple[str | None, str | None]:
-    """Return a program's name and its hostname, which a switch up to 0.7.0 does not list."""
+    """Return a program's name and its hostname."""
     return row["name"], row.get("hostname")
 
 

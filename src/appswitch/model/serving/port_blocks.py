@@ -2,7 +2,7 @@
 
 A socket that is bound to port 0 is usually a client's, so it has no row that would show its port to others. Instead,
 a program takes its ports from *blocks* that it has published in a record, and avoids the blocks of other programs. Two
-hosts can still take one block at the same moment, as two can take one TCP port. Hosts up to 0.7.0 ignore the records.
+hosts can still take one block at the same moment, as two can take one TCP port.
 """
 
 from collections.abc import Iterable

@@ -5,12 +5,12 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-_DETAILS: dict[str, Any] = {"denied": int, "unresolved": int, "refused_port": int | None, "dns_name": str | None}
+from appswitch.previous_release import TRAFFIC_DETAILS
 
 
 @dataclass(slots=True)
 class TrafficLoad:
-    """The traffic between a client and a service. The fields in _DETAILS are sent by name.
+    """The traffic between a client and a service. The fields in TRAFFIC_DETAILS are sent by name.
 
     `setups` is a histogram of connect times in microseconds. `reason` and `refused_port` describe the last refusal.
     `denied` and `unresolved` are included in `refusals`.
@@ -42,18 +42,18 @@ class TrafficLoad:
         self.setups.update(other.setups)
 
     def packed(self) -> list[Any]:
-        """Return the list that is sent to other hosts. Its form is fixed by version 0.2.0."""
+        """Return the list that is sent to other hosts."""
         counts = self.connects, self.connects_per_s, self.refusals, self.refusals_per_s, self.open
         return [*counts, self.reason, list(self.setups.items())]
 
     def details(self) -> dict[str, Any]:
-        """Return the newer fields, which hosts send beside `packed`."""
-        return {key: getattr(self, key) for key in _DETAILS}
+        """Return the fields that hosts send beside `packed`."""
+        return {key: getattr(self, key) for key in TRAFFIC_DETAILS}
 
     def with_details(self, details: dict[str, Any]) -> TrafficLoad:
         """Return a copy with the fields of `details`. Raises TypeError if they are malformed."""
-        supported = {key: details[key] for key in _DETAILS if key in details}
-        if not all(isinstance(value, _DETAILS[key]) for key, value in supported.items()):
+        supported = {key: details[key] for key in TRAFFIC_DETAILS if key in details}
+        if not all(isinstance(value, TRAFFIC_DETAILS[key]) for key, value in supported.items()):
             raise TypeError("the load's details are malformed")
         return replace(self, **supported)
 

@@ -55,7 +55,7 @@ def is_trusted(table: Table, asker: RelayProgram, server: bytes | None, name: st
 
 
 def _is_trusted_resolver(table: Table, container: Container, address: bytes, *, is_for_list: bool) -> bool:
-    given = container.given_resolvers  # None for a container or pod that version 0.4.0 has started
+    given = container.given_resolvers
     if given is not None and unpack(address) not in given:
         return False
     if unpack(address) == DOCKER_DNS:

@@ -12,7 +12,6 @@ from functools import partial
 
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
-from appswitch.model import capabilities
 from appswitch.model.address import ANY, is_loopback
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.cluster.relay_messages import RelayAnswer, WhoLacks, WhoListens
@@ -58,7 +57,6 @@ class ListenerQueries:
         peers = [
             RemotePeer(*relay, datagram.ASK, query.instance, ANY, 0, query.vip, query.port, (), host=host)
             for host, relay in relays_for(self._table, query.vip)[0].items()
-            if capabilities.ROW_QUERIES in self._table.policy.capabilities(host)
         ]
         if 0 < len(peers) <= MAX_ROW_QUERY_HOSTS and self._hosts.can_ask and self._pending < _MAX_PENDING:
             self._pending += 1
@@ -91,13 +89,12 @@ class ListenerQueries:
     def _is_worth_waiting(self, query: WhoListens, host: str, instance: int) -> bool:
         """Return False if the reported listener of the client's own virtual IP is in the table already.
 
-        The worker reads the table again before it refuses, so it only has to wait for a new row. The client may be
-        unable to use this one: hosts up to 0.4.0, which name no instance, ignore the address that it connects to.
+        The worker reads the table again before it refuses, so it only has to wait for a new row.
         """
         if query.own_address == ANY:
             return True
         rows, _ = self._table.lookup(vip_behind(query.destination), query.port, TCP)
-        return not any(row.host == host and instance in (0, row.instance) for row in rows)
+        return not any(row.host == host and row.instance == instance for row in rows)
 
 
 def find_listener(table: Table, query: Datagram) -> Service | None:

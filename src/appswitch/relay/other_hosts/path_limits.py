@@ -6,7 +6,6 @@ Some links drop long packets without a report, so a size counts as confirmed onl
 probe of it (RFC 8899). Until then, longer datagrams travel in two parts.
 
 A probe is a TELL whose payload has `PROBE`, a random token and padding. The acknowledgement has `ACK` and the token.
-Hosts up to 0.7.0 ignore probes.
 """
 
 import os

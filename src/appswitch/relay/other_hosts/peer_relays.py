@@ -71,7 +71,7 @@ class RemotePeer:
     row: bytes = b""
     host: str = ""
     version: int = 0
-    #: The client's identity. It is never sent to hosts of 0.1.0, which know only groups (`Access.groups_only`).
+    #: The client's identity. Replies, and queries that concern no client, have none.
     party: Party | None = None
     #: The client's tags have changed since the other host admitted the conversation.
     retagged: bool = False
@@ -217,7 +217,6 @@ class PeerRelays:
     def close(self) -> None:
         if self._socket is not None:
             self._loop.forget(self._socket.fileno())
-            udp_offload.receive_batches(self._socket, is_allowed=False)  # an older version may inherit the socket
             self._socket.close()
             self._socket = None
             self._fd = -1

@@ -135,9 +135,9 @@ class ReceiverQueries:
             relays = self._leases.to_ask(ServicePort(vip, sent.port, UDP), ANY, relays)
         source, destination = addresses
         endpoints = source, sent.source_port, destination, sent.port
-        party_for = self._table.policy.access().party_for
+        party = self._table.policy.access().party(identity)
         peers = [
-            RemotePeer(*relay, datagram.ASK, 0, *endpoints, identity.tags, host=host, party=party_for(host, identity))
+            RemotePeer(*relay, datagram.ASK, 0, *endpoints, identity.tags, host=host, party=party)
             for host, relay in relays.items()
         ]
         if only_hosts:

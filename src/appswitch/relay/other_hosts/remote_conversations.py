@@ -45,7 +45,7 @@ from appswitch.relay.udp.loopback import Loopback
 from appswitch.relay.udp.source_ports import EPHEMERAL_PORTS
 from appswitch.table.codec import service_key
 from appswitch.table.store import Table
-from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.table.telemetry.outcomes import Outcomes, named
 
 #: The owner of the hops for datagrams from other hosts. Their keys begin with the sending relay's epoch.
 REMOTE_OWNER = "@"
@@ -85,7 +85,7 @@ class RemoteConversations:
         peer = RemotePeer(row.real, row.epoch, datagram.DATA, row.instance, *endpoints, identity.tags, service_key(row))
         peer.version, peer.failing = self._table.version(), row.state in FAILING
         access = self._table.policy.access()
-        peer.party = access.party_for(row.host, identity)
+        peer.party = access.party(identity)
         hop = self.open_flow(program, sent, peer, now)
         hop.flow.parties = FlowParties(program, access.party(row), sent.port)
         return hop
@@ -105,7 +105,7 @@ class RemoteConversations:
         visible_port = self._flows.source_port((program.id, sent.key()), REMOTE_OWNER, preferred, is_taken, now)
         flow.peer = peer = replace(peer, source_port=visible_port)
         if peer.host and program.identity is not None:
-            peer.party = self._table.policy.access().party_for(peer.host, program.identity)
+            peer.party = self._table.policy.access().party(program.identity)
         hop = self._flows.add_hop(flow, program.id, sent.key(), peer)
         self._flows.add_reply_hop(flow, REMOTE_OWNER, reply_key(visible_port), program, sent.reversed(), any_port=True)
         self._stats.add("conversations")
@@ -335,6 +335,8 @@ class RemoteConversations:
         # A reply carries no tags. Policy was checked when the program started the conversation.
         if received.kind == datagram.ANSWER:
             return reply_hop
+        if received.party is None:
+            return None
         sender = _sender(_as_seen_by(program, received) or received, program)
         access = self._table.policy.access()
         verdict = access.verdict(access.party(reply_hop.to.identity), sender, reply_hop.flow.peer.port, UDP)
@@ -357,7 +359,7 @@ class RemoteConversations:
 
     def _check_receiver(self, program: RelayProgram, received: Datagram) -> tuple[Reason, str] | None:
         """Return None if the program may receive it, or else the reason (HOST: misaddressed) and the denying rule."""
-        if program.identity is None or (visible := _as_seen_by(program, received)) is None:
+        if program.identity is None or received.party is None or (visible := _as_seen_by(program, received)) is None:
             return Reason.HOST, ""
         source = visible.source
         destination = visible.destination
@@ -381,7 +383,7 @@ class RemoteConversations:
     def _record_denial(self, program: RelayProgram, received: Datagram, rule: str) -> None:
         assert program.identity is not None
         visible = _as_seen_by(program, received) or received
-        client = self._outcomes.named(_sender(visible, program), visible.source)
+        client = named(_sender(visible, program), visible.source)
         self._outcomes.denied(client, program.identity.label, (visible.destination, received.port), rule)
 
     def _report_open_sockets(self, query: Datagram, address: tuple[str, int]) -> None:
@@ -477,7 +479,8 @@ def _shares_addresses(program: RelayProgram, visible: Datagram) -> bool:
 
 def _sender(visible: Datagram, receiver: RelayProgram) -> Party:
     assert receiver.identity is not None
-    return remote_client(visible.party, visible.source, visible.tags, receiver.identity.vip)
+    assert visible.party is not None
+    return remote_client(visible.party, visible.source, receiver.identity.vip)
 
 
 def _is_from_own_vip(received: Datagram) -> bool:

@@ -1,7 +1,7 @@
 """Recovers a datagram that another host has sent back, because the socket that it was meant for is closed.
 
 The port may be open elsewhere by now, as after a restart of its server, so the datagram is routed again. It travels as
-the payload of the error NOBODY, after one marker byte. Hosts up to 0.4.0 send no such payload, and ignore it.
+the payload of the error NOBODY, after one marker byte.
 """
 
 from dataclasses import dataclass

@@ -2,7 +2,7 @@
 
 A query is an ASK whose payload has `MARKER`, a number of 8 bytes, and for each conversation the addresses and ports of
 the asker's datagrams. The answer is a TELL with the marker, the number, and a byte for each conversation, which is 0 if
-its socket is closed. Hosts up to 0.5.0 and gateways ignore the query.
+its socket is closed. Gateways ignore the query.
 """
 
 import struct

@@ -1,8 +1,7 @@
 """Asks other hosts whether they run a program that a client may ping, and answers such queries.
 
 A query is an ASK for port 0 of the virtual IP, with the client's identity. Its payload is `MARKER` and a number of 7
-bytes. The answer is a TELL that appends the verdict: DATA, DENIED or `NOT_RUNNING`. Hosts up to 0.7.0 take the query
-for one about a UDP port, and answer NOBODY. That still proves that they are up.
+bytes. The answer is a TELL that appends the verdict: DATA, DENIED or `NOT_RUNNING`.
 
 Unlike those of `host_queries.py`, a query is sent only once, and its loss does not mark the host as silent.
 """
@@ -41,7 +40,6 @@ TIMEOUT = 5.0
 MAX_PENDING = 64
 #: How many hosts of a name are asked for each request.
 _MAX_HOSTS = 4
-_OLD_HOST = Refuse("it has no listener, and its host is too old to answer for it: upgrade that host")
 _NO_RELAY = Refuse("its host cannot be asked: run `appswitch doctor` on both hosts")
 
 #: The permission that a host has confirmed, why none has, or None if one has not answered.
@@ -98,7 +96,7 @@ class PingQueries:
         identity = program.caller.identity
         numbers = [number for each, number in to.programs if each == host]
         instance = instance_number(numbers[0]) if len(numbers) == 1 else 0
-        party = self._table.policy.access().party_for(host, identity)
+        party = self._table.policy.access().party(identity)
         endpoints = identity.source_for(to.vip), 0, to.vip, 0
         return RemotePeer(*relay, datagram.ASK, instance, *endpoints, identity.tags, host=host, party=party)
 
@@ -112,8 +110,10 @@ class PingQueries:
             self._relays.send(asker, received.payload + bytes([self._verdict(received)]))
 
     def _verdict(self, query: Datagram) -> int:
+        if query.party is None:
+            return datagram.DENIED
         vip = query.destination
-        client = remote_client(query.party, query.source, query.tags, vip)
+        client = remote_client(query.party, query.source, vip)
         programs = frozenset([("", program_of(query.instance))] if query.instance else [])
         decision = self._names.for_other_host(client, PingedName(vip, programs))
         if isinstance(decision, Deny):
@@ -163,8 +163,6 @@ def _result(verdict: int, allowed: MayPing) -> MayPing | Deny | Refuse:
         return allowed
     if verdict == datagram.DENIED:
         return Deny(SERVERS_POLICY, allowed.server.party.label)
-    if verdict == datagram.NOBODY:  # that host has applied no policy
-        return allowed if allowed.server.has_tags else _OLD_HOST
     return Refuse(NO_OWNER)
 
 

@@ -148,7 +148,7 @@ class FastPath:
         """Write a frame to a program of this host, or buffer it until `flush`. Return the cost as `forward` does."""
         size = len(frame) - self._ip_offset
         is_same_kind = to.kind == self._kind
-        # The kernel also forwards between TAP and the TUN device of a program from before an upgrade.
+        # The kernel also forwards between TAP and TUN devices.
         if to.failing or not (is_same_kind or {to.kind, self._kind}.issubset(device.TUNTAP_KINDS)):
             return 0
         if hop.flow.offload_countdown:  # count it before delivery, because the receiver may reply immediately

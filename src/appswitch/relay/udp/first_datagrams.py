@@ -82,7 +82,7 @@ class FirstDatagrams:
                 return self._local.begin_reply(program, sent, earlier, first.now)
         elif is_link_local(first.to.vip):
             return self._remote.open_flow(program, sent, earlier.to, first.now)
-        # Ask the peer's host first, so that a peer with its own address is reached on hosts up to 0.3.0 too.
+        # Ask the peer's host first, so that the datagram goes to the same host as before.
         elif self._unlisted.ask(program, first.packet, first.to, earlier.to.epoch):
             return None
         return self._routing.route(first)

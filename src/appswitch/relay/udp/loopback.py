@@ -42,12 +42,6 @@ class Loopback:
     def attach(self, program: RelayProgram) -> None:
         assert program.identity is not None
         self._update(program.identity.vip)
-        if program.namespace_id:  # 0.2.0 and 0.3.0 gave each program of a container or pod its own namespace
-            members = [each for each in self._by_vip[program.identity.vip] if each.namespace_id == program.namespace_id]
-            for member in members if len(members) > 1 else ():
-                self.divert(
-                    member, packed(LOOPBACK4), LOOPBACK6, packed(program.identity.vip), *member.engine_addresses
-                )
 
     def detach(self, program: RelayProgram) -> None:
         self._diverted.pop(program, None)

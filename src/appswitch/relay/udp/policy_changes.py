@@ -36,7 +36,7 @@ def _may_stay(table: Table, access: Access, flow: UdpFlow, names: OutsideNames) 
     if flow.parties is None:
         return other_host_decides
     client, server, port = flow.parties
-    if remote is not None and isinstance(server, Party) and not (server.outside or server.groups_only):
+    if remote is not None and isinstance(server, Party) and not server.outside:
         # The server is a program on another host, and its tags may have changed.
         if not remote.row or (row := table.service(remote.row)) is None:
             return other_host_decides

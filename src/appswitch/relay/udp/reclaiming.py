@@ -3,8 +3,8 @@
 Nothing tells the relay that a client has closed its socket. Once a group of conversations has reached half of its
 limit, the relay therefore *sweeps* it: it asks the kernel about the sockets of this host, and other hosts about theirs.
 
-Some sockets cannot be checked: those of clients outside the cluster, and those of a host that does not answer in time
-or runs 0.5.0 or older. They count as open, their idle conversations are dropped first, and their counter is
+Some sockets cannot be checked: those of clients outside the cluster, and those of a host that does not answer in time.
+They count as open, their idle conversations are dropped first, and their counter is
 `udp_evicted_unconfirmed`.
 """
 

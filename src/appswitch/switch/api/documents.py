@@ -214,7 +214,7 @@ class MemberPolicy(TypedDict):
     policy_cut: Annotated[
         dict[str, Any] | None, "The result of `policy apply --cut`: id, connections `ended`, `unjudged` ones left open."
     ]
-    groups_only: Annotated[bool, "Its version does not support policies."]
+    groups_only: Annotated[bool, "Always false."]
 
 
 class Member(MemberPolicy):
@@ -228,9 +228,11 @@ class Member(MemberPolicy):
     services: int | None
     programs: int | None
     own: Annotated[bool, "It is the host that answers."]
-    drained: Annotated[bool, "After `drain --host`, it gets no new connections. Version 0.2.0 does not report this."]
+    drained: Annotated[bool, "After `drain --host`, it gets no new connections."]
     standby: Annotated[bool, "Its switch went down while programs ran; the next one adopts them."]
     version: str | None
+    release: Annotated[int | None, "The number of its release, if that is known. Each release increments it."]
+    incompatible: Annotated[bool, "Its release is too old or too new for this host, which refuses its traffic."]
     kind: Annotated[str, "switch or serf."]
     tags: dict[str, str]
     gateway: Annotated[list[str], "Its roles: ingress, egress."]

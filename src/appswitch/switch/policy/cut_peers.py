@@ -14,17 +14,15 @@ import os
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
-from ipaddress import ip_address
 from typing import Any
 
 from appswitch.cluster import member_list
 from appswitch.control.requests import ListPrograms
-from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
+from appswitch.model.address import is_link_local, pack, show
 from appswitch.model.containers.container import grantee
 from appswitch.model.identity import link_local
 from appswitch.model.policy import by_name
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.service import TCP, Service
 from appswitch.router import other_hosts
@@ -34,11 +32,9 @@ from appswitch.switch.policy.cut_verdict import PeerCandidate
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import redirects
-from appswitch.table.cluster import gateways
 from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, SocketRecord
 from appswitch.table.outside.outside_names import OutsideNames
 from appswitch.table.store import Table
-from appswitch.trap.options import GATEWAY
 
 #: A value of `PeerCandidate.unknown_reason`.
 EXITED = "the other program has exited"
@@ -60,15 +56,13 @@ class PeerResolver:
     ) -> None:
         self._view, self._table, self._entries, self._open_sockets = view, table, entries, open_sockets
         self._names = OutsideNames(table)
-        self._access, self._members = table.policy.access(), table.members()
+        self._access = table.policy.access()
         #: The names of the cluster's hosts by real IP address.
         self._hosts_at: dict[bytes, list[str]] = defaultdict(list)
-        for name, member in self._members.items():
+        for name, member in table.members().items():
             # A host on standby has left the cluster because its switch is down, but still runs its programs.
             if member_list.is_switch(member) and (member["state"] != "left" or member.get("standby")):
                 self._hosts_at[_pack_address(member["address"])].append(_THIS_HOST if member["own"] else name)
-        endpoints = [each.connections.address for each in gateways.gateways(table.records, "") if each.connections]
-        self._egress_gateways = {(_pack_address(address), port) for address, port in endpoints}
         #: Programs by host and number. The value is None for a host that has not replied.
         self._programs: dict[str, dict[int, Party] | None] = {}
         #: (connection, is the server's end) -> {socket cookie: program number}
@@ -107,9 +101,8 @@ class PeerResolver:
 
     def _leads_outside(self, end: SocketRecord) -> bool:
         """Return whether a client reaches an outside address through a gateway or this host's gateway process."""
-        if end.leads_outside:
-            return not self._table.engine_namespaces.under(end.peer[0])  # which would be a detour to a virtual IP
-        return self._open_sockets.get(end.cookie) in self._egress_gateways  # releases up to 0.6.0 set no flag
+        # An address of a container would be a detour to a virtual IP.
+        return end.leads_outside and not self._table.engine_namespaces.under(end.peer[0])
 
     def _vip_for(self, end: SocketRecord, address: bytes) -> bytes:
         """Return the virtual IP that `address` means to the end's program. Loopback means its own."""
@@ -146,14 +139,7 @@ class PeerResolver:
         elif thorough and len(hosts) > 1:
             hosts = self._holders(hosts, end, vip) or hosts
         peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, thorough)]
-        peers = peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
-        # A connection that a release up to 0.6.0 has made may lead outside although it lacks the flag.
-        may_use_gateway = is_remote_client and self._entries[end.program].options.egress == GATEWAY
-        if may_use_gateway and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
-            if real_peer is not None and is_loopback(real_peer[0]):
-                return self._outside(end)  # it is connected to this host's gateway process, which forwards it outside
-            peers += self._outside(end)  # it may have used an egress gateway that has since moved or failed
-        return peers
+        return peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
 
     def _outside(self, end: SocketRecord) -> list[PeerCandidate]:
         """Return an outside peer with the names that the program has for it, and with one that it may have had."""
@@ -260,21 +246,15 @@ class PeerResolver:
         ]
 
     def _from_table(self, host: str, end: SocketRecord, vip: bytes, real_peer: Address | None) -> list[PeerCandidate]:
-        """Infer the peers from the service table, for a host that is too old to be asked or does not reply."""
+        """Infer the peers from the service table, for a host that does not reply."""
         if rows := self._listeners(host, end, vip, real_peer):
             return [PeerCandidate(self._access.party(row)) for row in rows]
-        # Version 0.1.0 (`groups_only`) cannot be asked. A failed host looks the same, because its records are deleted.
-        is_old = self._access.groups_only(host) and self._members.get(host, {}).get("state") == "alive"
-        reason = f"host {host} {'is too old to tell' if is_old else 'does not tell'} the other program's tags"
-        if is_old and end.server:  # a client that also listens has its tags in the table
-            client = remote_client(None, end.peer[0], (), self._entries[end.program].identity.vip)
-            tag_sets = {row.tags for row in self._table.under(vip) if row.host == host}
-            return [PeerCandidate(client._replace(tags=tags)) for tags in tag_sets] or [PeerCandidate(client, reason)]
+        reason = f"host {host} does not tell the other program's tags"
         parties = []
         for claim in self._table.claims(vip):
             if claim.host == host:
                 user = self._access.user_name(host, claim.uid)
-                parties.append(Party(claim.name or "", vip, uid=claim.uid, user=user, host=host, groups_only=is_old))
+                parties.append(Party(claim.name or "", vip, uid=claim.uid, user=user, host=host))
         return [PeerCandidate(party, reason) for party in parties or [Party(address=_unambiguous(vip), host=host)]]
 
     def _load_programs(self, hosts: Iterable[str]) -> None:

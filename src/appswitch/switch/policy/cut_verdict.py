@@ -27,8 +27,7 @@ def outcomes(access: Access, own: Party, peer: PeerCandidate, port: int, *, serv
 
 def _possible_verdicts(policy: Policy | None, own: Party, other: Party, port: int, serving: bool) -> set[bool]:
     """Return every verdict that the rules could give for some tags and attributes of `other`."""
-    # A host of 0.1.0 (`groups_only`) checked groups when it connected, and cannot change tags.
-    by_groups = {True} if other.groups_only else {True, False}
+    by_groups = {True, False}
     if policy is None:
         return by_groups
     if policy.owners.refusal(own) or (other.uid is not None and policy.owners.refusal(other)):
@@ -38,12 +37,9 @@ def _possible_verdicts(policy: Policy | None, own: Party, other: Party, port: in
     for rule in policy.rules:
         peer_selector = rule.client if serving else rule.server
         own_side_rule = rule._replace(client=EVERYBODY) if serving else rule._replace(server=EVERYBODY)
-        # Such a host never reports names or users. As for a new connection, they match deny rules only.
-        may_match = rule.action == DENY or not other.groups_only
-        must_match = rule.action == DENY and other.groups_only
         own_side_matches = own_side_rule.matches(own, own, port, TCP)
-        if own_side_matches and peer_selector._replace(tags=()).matches(other, unknown=may_match):
+        if own_side_matches and peer_selector._replace(tags=()).matches(other, unknown=True):
             verdicts.add(rule.action != DENY)
-            if not peer_selector.tags and peer_selector.matches(other, unknown=must_match):
+            if not peer_selector.tags and peer_selector.matches(other, unknown=False):
                 return verdicts  # this rule certainly matches, so later ones do not count
     return verdicts | (by_groups if policy.default == GROUP else {policy.default == ALLOW})

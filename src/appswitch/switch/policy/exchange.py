@@ -69,11 +69,10 @@ def publish(
 
 def member_fields(table: Table, host: str) -> documents.MemberPolicy:
     """Return the policy fields of a row of `appswitch members`. An empty `host` means this host."""
-    is_known = table.relay(host) is not None  # nothing is known of a host that is down or runs no switch
     head = head_of(table, host)
     return {
         "policy": head.current,
         "policy_error": head.failure and head.failure._asdict(),
         "policy_cut": head.cut._asdict() if head.cut and head.cut.id == head.current else None,
-        "groups_only": is_known and table.policy.access().groups_only(host),
+        "groups_only": False,
     }

@@ -4,8 +4,6 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from appswitch.cluster import policy_heads
-from appswitch.model.capabilities import DOMAINS, OWNERS
-from appswitch.switch.policy import owners
 from appswitch.table.store import Table
 from appswitch.text.names import describe_each
 
@@ -15,15 +13,12 @@ _MAX_HOSTS_LISTED = 3
 def summary(table: Table) -> dict[str, Any]:
     """Return the value of the `policy` key of `status`."""
     own_head, active_owners = policy_heads.head_of(table), table.policy.owners()
-    has_domains = (policy := table.policy.access().policy) is not None and policy.rules.has_domains
     return {
         "id": own_head.current,
         "synced": not (table.own_name() and policy_heads.is_syncing(table)),
         "overruled": list(own_head.overruled),
         "error": own_head.failure and own_head.failure.text,
         "member_errors": {host: head.failure.text for host, head in policy_heads.heads(table).items() if head.failure},
-        "without_owners": owners.outdated_members(table) if active_owners else [],
-        "without_domains": owners.outdated_members(table, DOMAINS) if has_domains else [],
         "gateway_refusal": active_owners.gateway_refusal(table.policy.host()),
     }
 
@@ -40,12 +35,6 @@ def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator
     yield from describe_each(policy["member_errors"])[:_MAX_HOSTS_LISTED]
     for id_ in policy["overruled"]:
         yield conflict(id_, policy["id"])
-    for feature in (OWNERS, DOMAINS):
-        if hosts := policy.get(f"without_{feature}"):
-            yield (
-                f"these members are too old to enforce the policy's {feature} ({owners.format_hosts(hosts)}): "
-                "run `appswitch up --upgrade` there"
-            )
     if is_gateway and (refusal := policy.get("gateway_refusal")):
         yield refused_gateway(refusal)
 

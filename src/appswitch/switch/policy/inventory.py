@@ -27,7 +27,7 @@ def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
     users.look_up(table, {entry.identity.uid for entry in view.entries})
     access = table.policy.access()
     hosts = other_hosts.names(table)
-    requests = {host: ListPrograms().message() for host in hosts if not access.groups_only(host)}
+    requests = {host: ListPrograms().message() for host in hosts}
     answers = other_hosts.ask(view.run_dir, uid, requests)["answers"]
     local = {entry.number: access.party(entry.identity) for entry in view.entries}
     services = {(access.party(row), row.port, row.proto, row.own_only): None for row in table.all_services()}

@@ -1,4 +1,4 @@
-"""Enforces the policy's `[[owner]]` entries on this host's programs, and finds members too old to enforce them.
+"""Enforces the policy's `[[owner]]` entries on this host's programs.
 
 These entries reserve names, addresses and tags for certain users and hosts. A program *claims* those that it uses.
 model/policy/owners.py makes the decisions; this module applies them to `run` and `tag`.
@@ -6,8 +6,6 @@ model/policy/owners.py makes the decisions; this module applies them to `run` an
 
 from collections.abc import Iterable
 
-from appswitch.cluster import member_list
-from appswitch.model import capabilities
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, Refusal
@@ -17,8 +15,6 @@ from appswitch.switch.policy import users
 from appswitch.switch.program_request import ProgramRequest
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
-
-_MAX_HOSTS_LISTED = 10
 
 
 def refusal(table: Table, entry: ProgramEntry) -> Verdict | None:
@@ -84,23 +80,6 @@ def check_tags(table: Table, before: Identity, after: Identity) -> None:
     owners, old, new = table.policy.owners(), _party(table, before), _party(table, after)
     _raise_if_denied(owners.tag_refusal(new, [pair for pair in new.tags if pair not in old.tags]))
     _raise_if_denied(owners.name_refusal(new, [name for name in new.names if name not in old.names]))
-
-
-def outdated_members(table: Table, capability: str = capabilities.OWNERS) -> list[str]:
-    """Return the members too old for a capability. A failed member is judged by its last known capabilities."""
-    outdated = []
-    for name, member in sorted(table.members().items()):
-        if member["own"] or member["state"] == "left" or not member_list.is_switch(member):
-            continue
-        supported = member.get("capabilities") if member["state"] == "failed" else table.policy.capabilities(name)
-        if supported is not None and capability not in supported:
-            outdated.append(name)
-    return outdated
-
-
-def format_hosts(hosts: list[str]) -> str:
-    more = f" and {len(hosts) - _MAX_HOSTS_LISTED} more" if len(hosts) > _MAX_HOSTS_LISTED else ""
-    return ", ".join(hosts[:_MAX_HOSTS_LISTED]) + more
 
 
 def _party(table: Table, identity: Identity) -> Party:

@@ -4,11 +4,11 @@ import os
 from base64 import b64decode
 from typing import Any
 
+from appswitch import previous_release
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
-from appswitch.model.capabilities import DOMAINS
 from appswitch.model.policy.versions import decompress, number_of
-from appswitch.switch.policy import inventory, owners, users
+from appswitch.switch.policy import inventory, users
 from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import Store
 from appswitch.table.telemetry import dns_names
@@ -28,8 +28,7 @@ def answer(store: Store, uid: int, request: ManagePolicy) -> Any:
         case "inventory":
             return inventory.inventory(store.view, store.table, uid)
         case "lookups":
-            outdated = owners.outdated_members(store.table, DOMAINS)
-            return {"lookups": dns_names.read_all(store.table.directory), "outdated": outdated}
+            return {"lookups": dns_names.read_all(store.table.directory)} | previous_release.NO_OUTDATED_HOSTS
         case "apply":
             return _apply(store, uid, request)
 

@@ -15,12 +15,12 @@ from dataclasses import dataclass
 from appswitch.cluster import policy_heads
 from appswitch.cluster.policy_heads import CutReport, Head, PolicyFailure
 from appswitch.control.errors import SwitchError
-from appswitch.model.policy.document.reader import Invalid, PolicyDocument, needs_toml_1_1, read, read_stored
+from appswitch.model.policy.document.reader import Invalid, PolicyDocument, read, read_stored
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, number_of
 from appswitch.model.telemetry import event
-from appswitch.switch.policy import exchange, health, history, owners, users
+from appswitch.switch.policy import exchange, health, history, users
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.history import History
 from appswitch.switch.queries.view import View
@@ -33,10 +33,6 @@ log = logging.getLogger("appswitch.policy")
 
 #: Seconds for the supervisor and the router to withdraw the names and addresses that new `[[owner]]` entries deny.
 _WITHDRAWAL_TIMEOUT = 2.0
-
-
-class _NeedsNewerPython(SwitchError):
-    """Raised for a stored policy in TOML 1.1, which releases up to 0.6.0 accepted under Python 3.15."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +70,6 @@ class Store:
     def restore(self) -> None:
         """Enforce the saved policy in a newly created table. Raises SwitchError if it cannot be read."""
         stored = history.load(self.path)
-        if os.path.isdir(self.view.run_dir.standby):  # a standby of 0.6.0 or earlier does not say which policy it had
-            self.table.policy.set_adopted_from(stored.current or "")
         if stored.current is not None:
             history.save(self._runtime_path, stored)
             self._enforce(stored.version(stored.current), _parse_version(stored, stored.current))
@@ -150,7 +144,7 @@ class Store:
             return report or CutReport(id_, 0, [])
 
     def _validate(self, text: str, allow_unknown_keys: bool) -> PolicyDocument:
-        """Parse the policy and run its tests. Raises SwitchError if it is invalid or a member cannot enforce it."""
+        """Parse the policy and run its tests. Raises SwitchError if it is invalid."""
         stored = self.versions()
         is_rollback = any(stored.version(id_).text == text for id_ in stored.packed)
         try:
@@ -159,13 +153,6 @@ class Store:
                 raise Invalid(*failed)
         except Invalid as invalid:
             raise SwitchError(f"the policy is refused: {invalid}") from None
-        for feature in document.features():
-            if hosts := owners.outdated_members(self.table, feature):
-                raise SwitchError(
-                    f"the policy has {feature}, which these members are too old to enforce, or have not yet said that "
-                    f"they can: {owners.format_hosts(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, "
-                    "then try again"
-                )
         return document
 
     def _catch_up(self) -> History:
@@ -179,8 +166,6 @@ class Store:
         except (SwitchError, OSError) as error:
             if isinstance(error, OSError):
                 text = _save_error_message(updated.current, self.view.run_dir.path, error)
-            elif isinstance(error, _NeedsNewerPython):
-                text = str(error)
             else:
                 text = f"cannot read policy {updated.current}: upgrade AppSwitch on it"
             failure = PolicyFailure(updated.current, text)
@@ -220,8 +205,6 @@ class Store:
             self._enforce(version, _parse_version(updated, current))
             if updated.has_cut_after(previous.current):
                 report = self._cut_denied(current)
-        elif self.table.policy.is_outdated():
-            self._enforce(updated.version(current), _parse_version(updated, current))
         try:
             # After a failed fsync the file may look right without being on disk.
             save = history.save if previous.failure else history.ensure_saved
@@ -292,9 +275,4 @@ def _parse_version(stored: History, id_: str) -> PolicyDocument:
     try:
         return read_stored(stored.version(id_).text)
     except Invalid as invalid:
-        if needs_toml_1_1(stored.version(id_).text):
-            raise _NeedsNewerPython(
-                f"cannot read policy {id_}, whose line {invalid.problem.line} needs TOML 1.1: apply a corrected "
-                "policy on a switch that runs with Python 3.15 or later"
-            ) from None
         raise SwitchError(f"this version of AppSwitch cannot read policy {id_} ({invalid}): upgrade it") from None

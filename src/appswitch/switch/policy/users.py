@@ -1,22 +1,22 @@
-"""Publishes this host's capabilities and user names to all hosts, so that policy rules see one name for a uid."""
+"""Publishes this host's user names to all hosts, so that policy rules see one name for a uid."""
 
 import pwd
 from collections.abc import Iterable
 from contextlib import suppress
 
-from appswitch.model import capabilities
-from appswitch.table.policy import CAPABILITIES, USERS
+from appswitch import previous_release
+from appswitch.table.policy import PRESENT, USERS
 from appswitch.table.store import Table
 
 _MAX_NAME_LENGTH = 256  # LOGIN_NAME_MAX
 
 
 def publish_local(table: Table, uids: Iterable[int]) -> bool:
-    """Publish the capabilities, and the names of `uids` found in /etc/passwd, which never blocks.
+    """Publish the names of `uids` found in /etc/passwd, which never blocks.
 
     Return whether all the names are now known. Raises OSError if the table is full.
     """
-    _put_if_changed(table, CAPABILITIES, list(capabilities.CURRENT))
+    _put_if_changed(table, PRESENT, list(previous_release.CAPABILITIES))
     wanted = set(map(str, uids))
     for uid, name in _names_in_etc_passwd(wanted).items():
         _put_if_changed(table, uid, name)

@@ -31,8 +31,6 @@ from appswitch.table.telemetry.history import Reading
 from appswitch.text.annotated import schema_of
 
 _PROTOCOLS = PROTOCOLS | {ICMP: "icmp"}
-#: Defaults for the keys that hosts of older versions do not send: `dns_name` up to 0.2.0, and `copied` up to 0.7.0.
-_DEFAULTS = {"dns_name": None, "copied": None}
 #: The document that each row of a listing is.
 _DOCUMENTS = {"flows": documents.Flow, "events": documents.Event}
 
@@ -150,7 +148,7 @@ def _merge_hosts(
         nonlocal lost
         # If a host's clock clearly differs from ours, shift its timestamps to our clock.
         shift = 0 if asked_at <= result["now"] <= time.time() else asked_at - result["now"]
-        host_rows = [_DEFAULTS | row for row in result["rows"]]
+        host_rows = result["rows"]
         if not all(isinstance(row[key], kind) for row in host_rows for key, kind in row_types.items()):
             raise TypeError(listing)
         rows.extend([{"time": iso(row["time"] + shift)} | {key: row[key] for key in row_types} for row in host_rows])
@@ -172,9 +170,9 @@ def _merge_hosts(
 
 
 def _row_types(listing: str) -> dict[str, Any]:
-    """Return the keys that each host's rows must have besides "time", with their types. Optional ones come last."""
+    """Return the keys that each host's rows must have besides "time", with their types."""
     types = get_type_hints(_DOCUMENTS[listing])
-    return {key: types[key] for key in sorted(types, key=lambda key: key in _DEFAULTS) if key != "time"}
+    return {key: kind for key, kind in types.items() if key != "time"}
 
 
 def _decode_cursor(text: str | None) -> dict[str, dict[str, int]]:

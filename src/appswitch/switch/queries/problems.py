@@ -10,6 +10,7 @@ from appswitch.linux.process import procfs, vitals
 from appswitch.model import states, switch_health
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags, singletons
+from appswitch.model.cluster import host_release
 from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
@@ -61,7 +62,11 @@ def _cluster_problems(table: Table, others: dict[str, Row]) -> Iterator[str]:
     alive = [name for name, member in others.items() if member["state"] == "alive"]
     silent = unreachable_hosts({"name": name, **member} for name, member in others.items())
     policy = policy_heads.head_of(table).current
-    other_policy = [name for name in alive if policy_heads.head_of(table, name).current != policy]
+    refused = member_list.incompatible(others)
+    other_policy = [
+        name for name in alive if name not in refused and policy_heads.head_of(table, name).current != policy
+    ]
+    yield from host_release.refusals(refused)
     yield from _summarize("hosts that do not answer", silent, "members")
     yield from _blocked_hosts(table)
     yield from _summarize("hosts with another policy", other_policy, "members")
@@ -124,12 +129,10 @@ def _tunnel_failures(members: dict[str, Row]) -> Iterator[str]:
 
 
 def _duplicate_singletons(view: View, table: Table) -> Iterator[str]:
-    """Yield each singleton that runs on several hosts, with those. Hosts up to 0.5.0 report only its listeners."""
+    """Yield each singleton that runs on several hosts, with those."""
     parts = singletons.running_parts(table.records.of_kind(singletons.PART_RECORD))
     for label in {part.label for part in parts if part.is_singleton}:
-        vip = table.vip_of(app_tags.split(label)[0])
         hosts = {part.host for part in parts if part.label == label}
-        hosts |= {row.host for row in (table.under(vip) if vip else ()) if row.remote and row.label == label}
         if len(hosts) > 1:
             yield f"{label} (on {_list_names(host or view.host or '' for host in hosts)})"
 

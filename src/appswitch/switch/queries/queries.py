@@ -221,6 +221,7 @@ def members(view: View, table: Table) -> list[MemberRow]:
     gateways = GatewayListing(table, view.host)
     own_count = len(live_services(table))
     drained = table.drained_hosts()
+    incompatible = member_list.incompatible(records)
     return [
         {
             "name": name,
@@ -236,6 +237,8 @@ def members(view: View, table: Table) -> list[MemberRow]:
             "drained": ("" if record["own"] else name) in drained,
             "standby": record.get("standby", False),
             "version": record["version"],
+            "release": record.get("release") or None,
+            "incompatible": name in incompatible,
             **exchange.member_fields(table, "" if record["own"] else name),
             "kind": record.get("kind", member_list.SWITCH),
             "tags": record.get("tags", {}),

@@ -3,17 +3,16 @@
 import math
 import time
 
-from appswitch.model import capabilities
+from appswitch import previous_release
 from appswitch.model.address import unpack
 from appswitch.model.holds import Hold
 from appswitch.model.secure.reservation import Reservation
-from appswitch.switch.policy.owners import outdated_members
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
 
 
 def reservations(_: View, table: Table) -> Row:
-    """Return the held reservations and the holds, and the members that run 0.3.0, which has none."""
+    """Return the held reservations and the holds."""
     members = table.members()
     held = sorted(reservation for reservation, is_held in table.reservations.all().items() if is_held)
     rows: list[Row] = [
@@ -42,8 +41,7 @@ def reservations(_: View, table: Table) -> Row:
         if (as_reservation := Reservation(hold.claim.host, hold.claim.name or "", hold.claim.vip)) not in replaced
         and not _is_in_use(table, as_reservation)
     ]
-    is_secure = table.trust.authority() is not None
-    return {"reservations": rows, "outdated": outdated_members(table, capabilities.RESERVATIONS) if is_secure else []}
+    return {"reservations": rows} | previous_release.NO_OUTDATED_HOSTS
 
 
 def seconds_left(hold: Hold) -> int:

@@ -245,7 +245,7 @@ def _access(table: Table) -> Access:
     def user_name(host: str, uid: int) -> str | None:
         return base.user_name(host, uid) if host else users.name_of(uid)
 
-    return Access(base.policy, base.host, user_name, base.capabilities)
+    return Access(base.policy, base.host, user_name)
 
 
 def _resolve_port(

@@ -1,6 +1,6 @@
 """Lists the processes that the switch's tracers trace, for `appswitch inspect`.
 
-It reads /proc and does not ask the tracers, so it also covers those of earlier releases.
+It reads /proc and does not ask the tracers.
 """
 
 from collections.abc import Iterator, Sequence

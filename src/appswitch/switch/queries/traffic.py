@@ -39,9 +39,7 @@ def traffic(view: View, table: Table, request: GetTraffic) -> documents.Traffic 
 
     def add_result(_: str, result: Any) -> None:
         for group, keys in _GROUP_KEYS.items():
-            # `details` has the fields that version 0.2.0 does not send.
-            details = result["details"][group] if "details" in result else [{}] * len(result[group])
-            for (names, packed), detail in zip(result[group], details, strict=True):
+            for (names, packed), detail in zip(result[group], result["details"][group], strict=True):
                 if len(names) != len(keys) or not all(isinstance(name, str | None) for name in names):
                     raise TypeError(group)
                 sums[group][tuple(names)].add(TrafficLoad.from_packed(packed).with_details(detail))

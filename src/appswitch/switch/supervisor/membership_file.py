@@ -30,8 +30,7 @@ class MembershipFile:
 
     def load(self) -> None:
         try:
-            saved = membership.load(self._path)
-            self._saved = None if saved is not None and saved.needs_migration else saved
+            self._saved = membership.load(self._path)
         except SwitchError:
             self._saved = None  # the next save replaces it
 

@@ -34,7 +34,7 @@ class RecordIndex[T]:
         self._parse = parse
         self._addresses_of = addresses_of
         self._name = name
-        self._database = storage.open_optional(b"record indexes")
+        self._database = storage.open(b"record indexes")
         #: Called with an item that is deleted or replaced, and the transaction.
         self.on_removed: Callable[[T, Any], None] = lambda item, txn: None
         records.on_change[kind].append(self._on_record_changed)
@@ -44,8 +44,6 @@ class RecordIndex[T]:
 
     def at(self, address: bytes, limit: int | None = None) -> list[T]:
         """Return the items that have this address, this host's first."""
-        if self._database is None:
-            return []
         with self._storage.begin() as txn:
             stored = islice(with_prefix(txn, self._database, self._name + address), limit)
             items = [self._parse(*unpack(value)) for _, value in stored]
@@ -55,14 +53,6 @@ class RecordIndex[T]:
         """Return the items of all hosts."""
         items = (self._parse(host, value) for host, _, value in self._records.of_kind(self._kind))
         return [item for item in items if item is not None]
-
-    def reindex(self) -> None:
-        """Index the records that version 0.4.0 or earlier has stored without knowing their kind."""
-        with self._storage.transaction() as txn:
-            for stale, _ in list(with_prefix(txn, self._database, self._name)):
-                txn.delete(stale, db=self._database)
-            for host, key, value in self._records.of_kind(self._kind):
-                self._on_record_changed(host, key, None, value, txn)
 
     def _on_record_changed(self, host: str, key: str, before: object, after: object, txn: Any) -> None:
         suffix = host_id(host) + key.encode()

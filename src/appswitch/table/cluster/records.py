@@ -16,13 +16,13 @@ from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 MAX_KEY_SIZE, MAX_VALUE_SIZE = 200, 65_000
 #: A kind of record, which says that the switch is going down while programs run, and the next one will adopt them.
 STANDBY = "standby"
-#: A kind of record, which says that the host takes no new connections. Versions up to 0.2.0 write none.
+#: A kind of record, which says that the host takes no new connections.
 DRAINED = "drained"
-#: A kind of record, which says why the host cannot save its membership. Versions up to 0.4.0 write none.
+#: A kind of record, which says why the host cannot save its membership.
 SAVE_ERROR = "save-error"
-#: A kind of record, which lists the hosts that were removed from an unencrypted cluster. Up to 0.5.0, it is ignored.
+#: A kind of record, which lists the hosts that were removed from an unencrypted cluster.
 FORGOTTEN = "forgotten"
-#: A kind of record, which a host has while its switch is being upgraded. Up to 0.5.0, it is ignored.
+#: A kind of record, which a host has while its switch is being upgraded.
 UPGRADING = "upgrading"
 _MAX_ERROR_LENGTH = 200
 _KIND = re.compile(r"[a-z_-]{1,32}")

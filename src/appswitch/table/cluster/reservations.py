@@ -28,7 +28,7 @@ _BATCH_SIZE = 64
 class ReservationTable:
     def __init__(self, storage: TableStorage) -> None:
         self._storage = storage
-        self._database = storage.open_optional(b"reservations")
+        self._database = storage.open(b"reservations")
 
     def at(self, address: bytes) -> Reservation | None:
         """Return a reservation of this address, preferring one that is held, or else the one of its instance."""
@@ -83,8 +83,6 @@ class ReservationTable:
                     self._storage.generations.changed(reservation.address, txn)
 
     def _with_prefix(self, prefix: bytes) -> dict[Reservation, bool]:
-        if self._database is None:
-            return {}
         with self._storage.begin() as txn:
             rows = [unpack(value) for _, value in with_prefix(txn, self._database, prefix)]
         rows.sort(key=lambda row: not row[-1])

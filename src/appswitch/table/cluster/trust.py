@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from appswitch.model.secure import tunnel
 from appswitch.table.storage import TableStorage
 
-#: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, the failures of its
-#: tunnels, and, for version 0.3.0, which hosts it cannot reach through the tunnel.
-AUTHORITY, PROBLEMS, FAILURES, UNREACHED = "authority", "trust-problems", "tunnel-faults", "tunnel-unreached"
+#: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, and the failures of
+#: its tunnels.
+AUTHORITY, PROBLEMS, FAILURES = "authority", "trust-problems", "tunnel-faults"
 #: A kind of record, in which the supervisor says that leaving for good is `REQUESTED`. The router answers that a member
 #: has confirmed that the certificate is `RETURNED`, or that it stays valid because the host is `CLONED`.
 DEPARTURE, REQUESTED, RETURNED, CLONED = "departure", "requested", "returned", "cloned"
-RECORD_KINDS = AUTHORITY, PROBLEMS, FAILURES, UNREACHED, DEPARTURE
+RECORD_KINDS = AUTHORITY, PROBLEMS, FAILURES, DEPARTURE
 _AUTHORITY = b"authority"
 
 
@@ -20,7 +20,7 @@ class TrustTable:
 
     def __init__(self, storage: TableStorage) -> None:
         self._storage = storage
-        self._database = storage.open_optional(b"trust")
+        self._database = storage.open(b"trust")
 
     def authority(self) -> bytes | None:
         """Return the certificate authority's public key, or None unless trust is enforced."""
@@ -45,8 +45,6 @@ class TrustTable:
                 self._storage.generations.all_changed(txn)
 
     def _get(self, key: bytes) -> bytes | None:
-        if self._database is None:
-            return None
         with self._storage.begin() as txn:
             value: bytes | None = txn.get(key, db=self._database)
             return value

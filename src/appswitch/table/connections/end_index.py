@@ -30,8 +30,8 @@ class EndIndex:
         reserve(f"{directory}/{FILE_NAME}", SIZE)
         with open(f"{directory}/{FILE_NAME}", "r+b") as file:
             self.words: Final = memoryview(mmap.mmap(file.fileno(), SIZE)).cast("Q")
-        #: The locations by cookie when the files were last read. Versions up to 0.3.0 kept no index.
-        self._scanned: dict[int, int] | None = None
+        #: The locations by cookie when the files were last read.
+        self._scanned: dict[int, int] = {}
 
     def add(self, cookie: int, slot: int) -> None:
         """Record that this worker has the end in this slot."""
@@ -45,9 +45,9 @@ class EndIndex:
         latest_lap, location = divmod(self.words[position], 1 << 32)
         if latest_lap == lap + 1:
             yield self._place(location)
-        if self._scanned is not None and cookie in self._scanned:
+        if cookie in self._scanned:
             yield self._place(self._scanned[cookie])
-        if self._scanned is None or latest_lap > lap + 1:
+        if latest_lap > lap + 1:
             self._scanned = self._scan()
             if cookie in self._scanned:
                 yield self._place(self._scanned[cookie])

@@ -17,14 +17,12 @@ _MAX_NAME_SIZE = 255
 class ClusterIps:
     def __init__(self, storage: TableStorage) -> None:
         self._storage = storage
-        self.database = storage.open_optional(b"cluster-ips")
+        self.database = storage.open(b"cluster-ips")
         #: Its keys are a Service's name, a zero byte, and a key of `database`.
-        self.by_name = storage.open_optional(b"cluster-ip-names")
+        self.by_name = storage.open(b"cluster-ip-names")
 
     def get(self, address: bytes, port: int) -> ClusterIp | None:
         """Return the Service at an address and port, or None if there is none or the lease has expired."""
-        if self.database is None:
-            return None
         with self._storage.begin(db=self.database) as txn:
             value = txn.get(_key((address, port)))
             if value is None or not txn.cursor().set_key(_LEASE_KEY):
@@ -33,16 +31,12 @@ class ClusterIps:
 
     def last_reported(self, address: bytes, port: int) -> ClusterIp | None:
         """Return the Service that the last report had at an address and port, even if its lease has expired."""
-        if self.database is None:
-            return None
         with self._storage.begin(db=self.database) as txn:
             value = txn.get(_key((address, port)))
         return None if value is None else _service(value)
 
     def named(self, name: str) -> list[tuple[bytes, ClusterIp]]:
         """Return the ports of a Service in the last report, each with its address, even if the lease has expired."""
-        if self.by_name is None:
-            return []
         prefix = _name_prefix(name)
         with self._storage.begin() as txn:
             keys = [key.removeprefix(prefix) for key, _ in with_prefix(txn, self.by_name, prefix)]

@@ -30,7 +30,7 @@ class EngineNamespaceTable:
         self, storage: TableStorage, records: Records, program: Callable[[int], Mapping[str, Any] | None]
     ) -> None:
         self._storage, self._records, self._program = storage, records, program
-        self.database = storage.open_optional(b"sandboxes")
+        self.database = storage.open(b"sandboxes")
         records.on_change[KIND].append(self._on_record_changed)
 
     def put(self, id_: int, namespace: EngineNamespace | None) -> None:
@@ -98,26 +98,14 @@ class EngineNamespaceTable:
             row for row in rows if (own and self.owns(own, row)) or not engine_tags.has_rules(client.tags, row.tags)
         ]
 
-    def reindex(self) -> None:
-        """Index the records that version 0.2.0 has stored without knowing their kind."""
-        records = self._records.of_kind(KIND)
-        with self._storage.transaction() as txn:
-            for host, key, value in records:
-                if self._records.has(KIND, key, host, txn):
-                    self._on_record_changed(host, key, None, value, txn, overwrite=False)
-
     def _with_prefix(self, prefix: bytes) -> list[EngineNamespace]:
-        if self.database is None:
-            return []
         with self._storage.begin() as txn:
             namespaces = [
                 EngineNamespace.from_record(*unpack(value)) for _, value in with_prefix(txn, self.database, prefix)
             ]
         return [namespace for namespace in namespaces if namespace is not None]
 
-    def _on_record_changed(
-        self, host: str, key: str, before: object, after: object, txn: Any, *, overwrite: bool = True
-    ) -> None:
+    def _on_record_changed(self, host: str, key: str, before: object, after: object, txn: Any) -> None:
         old, new = EngineNamespace.from_record(host, before), EngineNamespace.from_record(host, after)
         suffix = host_id(host) + key.encode()
         for namespace in filter(None, (old, new)):
@@ -132,7 +120,7 @@ class EngineNamespaceTable:
             ]
             for prefix in prefixes:
                 if namespace is new:
-                    txn.put(prefix + suffix, pack([host, after]), db=self.database, overwrite=overwrite)
+                    txn.put(prefix + suffix, pack([host, after]), db=self.database)
                 else:
                     txn.delete(prefix + suffix, db=self.database)
         if not host and old and new and (old.attachments, old.detour) != (new.attachments, new.detour):

@@ -16,7 +16,7 @@ from appswitch.table.storage import TableStorage
 class LocalServiceTable:
     def __init__(self, storage: TableStorage) -> None:
         self._storage = storage
-        self._database = storage.open_optional(b"local services")
+        self._database = storage.open(b"local services")
 
     def replace(self, names: Collection[str]) -> None:
         """Make these the local services. Raises OSError if the disk is full."""
@@ -35,7 +35,7 @@ class LocalServiceTable:
 
         It is for a container without keys, and for all containers of its own project.
         """
-        if container is None or not container.has_local_services or not name or self._database is None:
+        if container is None or not container.has_local_services or not name:
             return False
         projects = engine_tags.values(tags, engine_tags.PROJECT)
         if not container.plain:

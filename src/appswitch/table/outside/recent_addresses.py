@@ -16,17 +16,15 @@ class RecentAddresses:
 
     def __init__(self, storage: TableStorage, name: bytes) -> None:
         self._storage = storage
-        self._database = storage.open_optional(name)
+        self._database = storage.open(name)
 
     def __contains__(self, address: bytes) -> bool:
-        if self._database is None or not is_v4(address):
+        if not is_v4(address):
             return False
         with self._storage.begin() as txn:
             return txn.get(address[len(MAPPED) :], db=self._database) is not None
 
     def all(self) -> list[bytes]:
-        if self._database is None:
-            return []
         with self._storage.begin() as txn:
             return [MAPPED + key for key in txn.cursor(self._database).iternext(values=False)]
 

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import lru_cache
 
 from appswitch.model.address import unpack
-from appswitch.model.identity import Identity, vip_behind
+from appswitch.model.identity import Identity
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.egress import OUTSIDE
@@ -102,11 +102,6 @@ class Outcomes(Recorder):
             self._count("refused")
         self.add(flow, started_at)
 
-    def named(self, client: Party, source: bytes) -> Party:
-        """Return a remote client with a name to record it under, because version 0.1.0 sends none."""
-        names = self._table.names_of(vip_behind(source)) if client.groups_only else None
-        return client._replace(name=names[0] if names else client.name or unpack(source))
-
     def admit_outsider(self, address: bytes, rows: list[Service], rule_prefix: str = "") -> list[Service]:
         return self.admit(outsider(address), rows, rule_prefix)
 
@@ -162,3 +157,8 @@ def _store_denial(
         )
     except Exception as error:  # the caller must still enforce the verdict
         log.error("cannot record a denial: %s", error)
+
+
+def named(client: Party, source: bytes) -> Party:
+    """Return a remote client with a name to record it under. One that has none gets its address, `source`."""
+    return client._replace(name=client.name or unpack(source))

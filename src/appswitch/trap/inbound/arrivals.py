@@ -48,6 +48,7 @@ from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import is_reset_and_empty, reset, socket_of
 from appswitch.table.connections.ends import INGRESS, REMOTE
+from appswitch.table.telemetry.outcomes import named
 from appswitch.trap import core, memory
 from appswitch.trap.calls import accept
 from appswitch.trap.inbound import successors
@@ -235,7 +236,7 @@ def _acceptors(listener: Listener) -> list[Acceptor]:
 
 
 def _client_of(header: Header, listener: Listener) -> Party:
-    return remote_client(header.party, header.client, header.tags, listener.row.vip)
+    return remote_client(header.party, header.client, listener.row.vip)
 
 
 def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tuple[int, Header | None]:
@@ -296,6 +297,6 @@ def _try_deliver(
 
 
 def _deny(worker: Worker, listener: Listener, header: Header, client: Party, rule: str) -> None:
-    row, client = listener.row, worker.flows.named(client, header.client)
+    row, client = listener.row, named(client, header.client)
     service = row.label or show(row.vip, row.port)
     worker.flows.denied(client, service, (header.server, header.server_port), rule, to_instance(client.label, row))

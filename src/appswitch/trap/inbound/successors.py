@@ -16,6 +16,7 @@ from appswitch.model.service import TCP, Service
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import reset
 from appswitch.table.connections.ends import INGRESS
+from appswitch.table.telemetry.outcomes import named
 from appswitch.trap.inbound.ingress_delivery import deliver_to
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.sockets import Listener
@@ -79,5 +80,5 @@ def _allowed(
         worker.flows.audit(verdict, client, 0, row.label, (addresses.server, addresses.server_port))
     allowed = [row for row, verdict in verdicts if verdict.allowed]
     if rows and not allowed:
-        worker.flows.deny_at(worker.flows.named(client, addresses.client), rows[0], verdicts[0][1].rule)
+        worker.flows.deny_at(named(client, addresses.client), rows[0], verdicts[0][1].rule)
     return allowed

@@ -55,7 +55,7 @@ class RemoteConnect(Dialer):
         client: Address,
         server: Address,
         tags: Tags,
-        party: Party | None = None,
+        party: Party,
     ) -> None:
         super().__init__(hosts, filter(hosts.reaches, rows))
         self._counters = counters

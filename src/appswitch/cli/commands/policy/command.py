@@ -231,9 +231,7 @@ def _review_and_apply(values: Values, source: str, text: str, note: str, *, stor
     request.text, request.allow_unknown_keys = b64encode(compress(text)).decode(), values.flag(_ALLOW_UNKNOWN)
     with connect_switch(values) as connection:
         result = connection.request(request)["result"]
-    if values.flag("--cut") and "unjudged" not in result:
-        warn("the running switch is version 0.2.0, whose --cut can miss connections: run `appswitch up --upgrade`")
-    outcome |= {"unjudged": []} | result
+    outcome |= result
     cut = f"; {_plural(outcome['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
     _print_unless_json(values, f"Policy {outcome['version']} is in force on this host{cut}.")
     outcome |= _roll_out(values, outcome["id"], outcome["unjudged"])
@@ -244,7 +242,7 @@ def _review_and_apply(values: Values, source: str, text: str, note: str, *, stor
 def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
     """Wait for the other hosts, and report what each has done. `unjudged` are this host's undecided connections."""
     status = ask(values, GetStatus())
-    synced, is_secure = status.get("policy", {}).get("synced", True), (status.get("cluster") or {}).get("secure")
+    synced, is_secure = status["policy"]["synced"], (status["cluster"] or {}).get("secure")
     members = _wait_for_members(values, id_)
     if is_secure:  # a removed host has no tunnel, and does not return
         members = [row for row in members if row["state"] != "left" or row["tunnel"]]
@@ -258,7 +256,7 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
             if cut["ended"]:
                 _print_unless_json(values, f"{_plural(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
         elif values.flag("--cut") and not reason:
-            warn(f"host {row['name']} does not report what --cut did there: that requires version 0.3.0 on both hosts")
+            warn(f"host {row['name']} does not report what --cut did there: see `appswitch logs` on it")
     if values.flag("--cut"):
         text = "its switch is down: the connections of its programs are cut when it is up again"
         unjudged = [{"host": row["name"], "text": text} for row in members if row.get("standby")] + unjudged
@@ -284,7 +282,7 @@ def _wait_for_members(values: Values, id_: str) -> list[Row]:
 
 
 def _is_pending(member: Row, id_: str) -> bool:
-    can_answer = member["state"] == "alive" and not member["groups_only"]  # `groups_only`: too old for policies
+    can_answer = member["state"] == "alive" and not member.get("incompatible")
     return can_answer and is_behind(member["policy"], id_) and not _policy_error(member, id_)
 
 
@@ -295,8 +293,8 @@ def _policy_error(member: Row, id_: str) -> str | None:
 
 def _why_missing(member: Row, id_: str) -> str | None:
     """Return why a host lacks the version, as text to follow "host NAME", or None if it enforces and has saved it."""
-    if member["groups_only"]:
-        return "runs a version that supports only groups: upgrade it"
+    if member.get("incompatible"):
+        return "runs an incompatible release, and may not enforce it: see `appswitch members`"
     if error := _policy_error(member, id_):
         return error
     if is_behind(member["policy"], id_):

@@ -1,7 +1,7 @@
 """Evaluates policies against the running programs, for `appswitch policy check`, `apply` and `test`.
 
 The switch only supplies the inventory; the decisions are made here. A `Party` is a client or server as a policy sees
-it. It is `groups_only` if its host runs 0.1.0, which has no policies.
+it.
 """
 
 from collections.abc import Iterator
@@ -18,9 +18,8 @@ from appswitch.model.policy.document import owner_review, review, values
 from appswitch.model.policy.document.reader import PolicyDocument
 from appswitch.model.policy.document.review import PolicyQuery
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.policy.verdict import Policy, decide, remote_client
+from appswitch.model.policy.verdict import Policy, decide
 from appswitch.model.service import TCP
-from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 #: The limit on the program and service pairs that are compared. This many take a few seconds.
 MAX_PAIRS = 200_000
@@ -41,14 +40,13 @@ class Inventory:
             (Party.from_document(party), port, protocol, own_address_only)
             for party, port, protocol, own_address_only in reply["services"]
         ]
-        # Switches that do not support owners send none of the following keys.
-        self._network = IPv4Network(reply.get("range", DEFAULT_RANGE))
+        self._network = IPv4Network(reply["range"])
         # `_claims` has a party for each name that a program holds, and `_aliases` for each other name of a container.
-        self._claims = list(map(Party.from_document, reply.get("claims", ())))
-        self._aliases = list(map(Party.from_document, reply.get("aliases", ())))
-        self._gateways: list[str] = reply.get("gateways", [])
+        self._claims = list(map(Party.from_document, reply["claims"]))
+        self._aliases = list(map(Party.from_document, reply["aliases"]))
+        self._gateways: list[str] = reply["gateways"]
         #: This host, followed by the other members.
-        self.hosts: list[str] = reply.get("hosts", [])
+        self.hosts: list[str] = reply["hosts"]
 
     def policy(self, document: PolicyDocument, title: str) -> Policy:
         """Compile a document into the policy that would be in force if it were applied now."""
@@ -80,10 +78,9 @@ class Inventory:
         """Yield every possible connection: from each client to each service, and to the outside."""
         for client in (*self.programs, _ANY_OUTSIDER):
             for server, port, protocol, own_address_only in self._services:
-                is_reachable = not own_address_only or client.address == server.address
-                if is_reachable and not (client.groups_only and server.groups_only):
-                    yield PolicyQuery(_as_client(client), server, port, protocol)
-            if not client.outside and not client.groups_only:
+                if not own_address_only or client.address == server.address:
+                    yield PolicyQuery(client, server, port, protocol)
+            if not client.outside:
                 yield PolicyQuery(client, _ANY_OUTSIDER, 0, TCP)
 
     def _connections_to_domains(self, *policies: Policy | None) -> Iterator[PolicyQuery]:
@@ -96,7 +93,7 @@ class Inventory:
             for pattern in rule.server.domains
         )
         for client in self.programs:
-            yield from (PolicyQuery(client, *target) for target in targets if not client.groups_only)
+            yield from (PolicyQuery(client, *target) for target in targets)
 
     def test(self, policy: Policy | None, client: str, target: str) -> list[Row]:
         """Return the verdict for each pair of programs that the arguments name. Raises UsageError or SwitchError."""
@@ -106,9 +103,7 @@ class Inventory:
         listening = {party for party, *endpoint, _ in self._services if endpoint == [port, protocol]}
         for source in self._find(client):
             for destination in [each for each in servers if each in listening] or servers:
-                # The policy applies if the host of either side enforces policies.
-                enforced = source.outside or any(not (end.groups_only or end.outside) for end in (source, destination))
-                verdict = decide(policy if enforced else None, _as_client(source), destination, port, protocol)
+                verdict = decide(policy, source, destination, port, protocol)
                 row = _row(PolicyQuery(source, destination, port, protocol))
                 row["hosts"] = [source.host, destination.host]
                 rows.append(row | {"decision": verdict.outcome, "rule": verdict.rule, "line": verdict.line or None})
@@ -164,13 +159,6 @@ def _parse_domain(text: str) -> str:
     if name.startswith(domains.WILDCARD):
         raise UsageError(f"ask about one name, such as www{name[1:]}, not about a pattern")
     return name
-
-
-def _as_client(party: Party) -> Party:
-    """Return a party as it appears when it connects. A `groups_only` host sends only a client's address and tags."""
-    if party.groups_only and party.address:
-        return remote_client(None, party.address, party.tags, party.address)
-    return party
 
 
 def _row(query: PolicyQuery) -> Row:

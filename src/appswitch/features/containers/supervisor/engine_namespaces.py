@@ -95,7 +95,6 @@ class NamespaceTracker:
 
     def update_all(self, table: Table) -> None:
         """Update all engine namespaces, after a supervisor has started. Raises OSError."""
-        table.engine_namespaces.reindex()
         for id_ in {*table.engine_namespaces.own_ids(), *self._ids(lambda _: True)}:
             self._update(table, id_)
 

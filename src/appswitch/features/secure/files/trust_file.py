@@ -1,7 +1,6 @@
 """Loads and saves trust.json: a secure host's keys, the signed membership `statements`, and an admin's join tokens.
 
-Format 1 is that of version 0.3.0. Format 2 has the same keys, and is written once their content has something that
-0.3.0 would misread. Until then, a supervisor of 0.3.0 can share the file with a newer router.
+Formats 1 and 2 have the same keys. Files of both are read, and format 2 is written.
 """
 
 import hashlib

@@ -35,8 +35,6 @@ class Admission:
     ) -> list[bytes]:
         """Certify the host, and return the statements for it. Raises Untrusted if it is refused."""
         ledger = self._identity.ledger
-        level = message.get("level")
-        level = level if isinstance(level, int) else 1
         known = set(ledger.members)
         secret = message.get("token")
         who = (
@@ -47,7 +45,7 @@ class Admission:
         try:
             if message.get("is_other_authority"):
                 raise Untrusted("its token is from another cluster, or from before `trust rotate`")
-            self._check_cluster(level)
+            self._check_cluster()
             enrollment.admit(self._identity, message, ring, live)
         except Untrusted as error:
             self._record_refusal(AuditEntry(audit_log.REFUSED, _name_in(message), who, link.address, str(error)))
@@ -60,14 +58,11 @@ class Admission:
         audit_log.record(self._membership_path, joined)
         if problem := await self._apply():
             raise Untrusted(f"the admin {problem}")
-        return [*ledger.for_level(level).values()]
+        return [*ledger.statements.values()]
 
-    def _check_cluster(self, level: int) -> None:
-        ledger = self._identity.ledger
-        if admin := ledger.rotating_admin():
+    def _check_cluster(self) -> None:
+        if admin := self._identity.ledger.rotating_admin():
             raise Untrusted(f"{admin.name} is replacing the cluster's authority: afterwards, create a new token there")
-        if ledger.checkpoints and level < 2:  # 0.3.0 would accept the certificates that the checkpoints invalidate
-            raise Untrusted("this host's version is too old for this cluster: upgrade AppSwitch, and join again")
 
     def _record_refusal(self, entry: AuditEntry) -> None:
         is_logged = self._log_limiter.should_log(None, object(), time.monotonic())  # each refusal is its own subject

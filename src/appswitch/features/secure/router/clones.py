@@ -99,7 +99,7 @@ class CloneWatch:
             async with asyncio.timeout(_TIMEOUT), self._transport.connect_at(endpoint.address, endpoint.port) as link:
                 if self._has_own_key(link):
                     await link.send(request)
-                    is_clone = (await link.receive()).get("run") != self._run_id  # version 0.3.0 replies with an error
+                    is_clone = (await link.receive()).get("run") != self._run_id
         except tls.ERRORS:
             return False
         return is_clone

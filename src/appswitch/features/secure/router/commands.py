@@ -194,12 +194,6 @@ class Commands:
                 f"{name} is an admin, and can certify itself again with the authority's key: add --force, and then "
                 "run `appswitch trust rotate`"
             )
-        outdated = [name for name in ledger.outdated() if ledger.is_admin(ledger.members[name].key)]
-        if request.keep_token and outdated and not all(host.issuer for host in matching):
-            raise SwitchError(
-                f"some admins are too old for --keep-token ({format_names(outdated)}): run `appswitch up --upgrade` "
-                "there, or leave the option out"
-            )
         return current or [max(matching, key=lambda host: host.serial)]
 
     def _export(self, user: str) -> str:
@@ -243,7 +237,7 @@ class Commands:
             if report.get("silent"):
                 obstacles.append(f"{host.name} does not answer")
             elif (endpoint := self._ledger.endpoint(host.key)) and not endpoint.probe_port:
-                obstacles.append(f"{host.name} is too old to test its tunnels")
+                obstacles.append(f"{host.name} has no port at which its tunnels can be tested")
             elif isinstance(down := report.get("down"), list) and down:
                 obstacles.append(f"the tunnel from {host.name} to {format_names(down)} is down")
             elif isinstance(no_udp := report.get("no_udp"), list) and no_udp:

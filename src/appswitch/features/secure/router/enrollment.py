@@ -10,6 +10,7 @@ import os
 import time
 from collections.abc import Container
 
+from appswitch import previous_release, release
 from appswitch.cluster import keys
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
@@ -20,8 +21,7 @@ from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.trust import certificates, issued_tokens, signing
 from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer, Untrusted
-from appswitch.features.secure.trust.statements import LEVEL
-from appswitch.model.secure import tunnel
+from appswitch.model.cluster import host_release
 from appswitch.switch.settings.parsers import host_name
 
 #: Seconds for the whole exchange with the admin.
@@ -45,7 +45,8 @@ async def enroll(
     request = certificates.make_request(Signer(stored.secret), name, signing.tunnel_key(stored.tunnel_secret))
     try:
         async with asyncio.timeout(TIMEOUT), tls.connect_to_authority(admin, pin) as link:
-            reply = await link.ask({"op": "enroll", "request": request, "any_range": True, "level": LEVEL, **proof})
+            message = {"op": "enroll", "request": request, "release": release.NUMBER, **proof}
+            reply = await link.ask(message | previous_release.ENROLLMENT_FIELDS)
             stored.authority, stored.statements = link.certificate, tls.byte_strings(reply, "statements")
             ring = Ring.of(reply.get("ring"))
     except (OSError, EOFError) as error:
@@ -74,8 +75,11 @@ def admit(identity: HostCredentials, message: tls.Message, ring: Ring, live_name
         host_name(request.name)
     except SwitchError as error:
         raise Untrusted(str(error)) from None
-    if ledger.authority.network != tunnel.DEFAULT_NETWORK and not message.get("any_range"):
-        raise Untrusted(f"{request.name} is too old for a cluster with --tunnel-range: upgrade AppSwitch there")
+    number = message.get("release")
+    if not isinstance(number, int):
+        number = previous_release.number_of_enrollment(message)
+    if not release.is_compatible(number):
+        raise Untrusted(host_release.join_refusal(request.name, number))
     existing, token = ledger.host(request.key), None
     match message:
         case {"token": bytes(secret)}:

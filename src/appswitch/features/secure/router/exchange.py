@@ -26,7 +26,6 @@ from appswitch.features.secure.trust import succession
 from appswitch.features.secure.trust.certificates import CertifiedHost, key_in
 from appswitch.features.secure.trust.ledger import ENFORCED, certificate_statement
 from appswitch.features.secure.trust.signing import Untrusted
-from appswitch.features.secure.trust.statements import LEVEL, level_of
 
 log = logging.getLogger("appswitch.router")
 
@@ -96,8 +95,8 @@ class LedgerSync:
 
     async def _as_client(self, link: tls.TlsConnection, host: CertifiedHost, new_statements: Sequence[bytes]) -> bool:
         """Run an exchange. Return False if it has only brought the two hosts under the same authority."""
-        ledger, level = self._ledger, self._level_of(host)
-        statements = [*ledger.about(self._identity.host.key), *(s for s in new_statements if level_of(s) <= level)]
+        ledger = self._ledger
+        statements = [*ledger.about(self._identity.host.key), *new_statements]
         request = {"op": "sync", "digest": ledger.digest, "statements": statements, "authority": ledger.authority.pin}
         reply = await link.ask(request)
         if "successions" in reply:
@@ -110,7 +109,7 @@ class LedgerSync:
         await self._merge(reply)
         self._require_members(host)
         server_ids = set(tls.byte_strings(reply, "ids")) if "ids" in reply else set(ledger.statements)
-        lacking = self._statements_by_id(ledger.for_level(self._level_of(host)).keys() - server_ids)
+        lacking = self._statements_by_id(ledger.statements.keys() - server_ids)
         await self._merge(await link.ask({"statements": lacking, "want": [*server_ids - ledger.statements.keys()]}))
         self._require_members(host)
         self._receive_ring(await link.ask(self._ring_message()))
@@ -131,7 +130,7 @@ class LedgerSync:
             await link.send({"statements": [statement for statements in about for statement in statements]})
             return
         is_same = first_message.get("digest") == ledger.digest
-        await link.send({} if is_same else {"ids": list(ledger.for_level(self._level_of(host)))})
+        await link.send({} if is_same else {"ids": list(ledger.statements)})
         message = await link.receive()
         await self._merge(message)
         self._require_members(host)
@@ -176,10 +175,6 @@ class LedgerSync:
             raise Untrusted(str(error)) from None
         self._transport.refresh()
         await self._apply()
-
-    def _level_of(self, host: CertifiedHost) -> int:
-        endpoint = self._ledger.endpoint(host.key)
-        return endpoint.level if endpoint else LEVEL
 
     def _statements_by_id(self, ids: Iterable[bytes]) -> list[bytes]:
         return [statement for id_ in ids if (statement := self._ledger.statements.get(id_))]

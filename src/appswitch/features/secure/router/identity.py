@@ -7,6 +7,7 @@ also has the certificate authority's key and the join tokens that it has issued.
 import os
 from copy import copy
 
+from appswitch import formats
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import identity_files, trust_file
 from appswitch.features.secure.files.trust_file import TrustState
@@ -15,7 +16,6 @@ from appswitch.features.secure.trust.certificates import Authority, CertificateR
 from appswitch.features.secure.trust.issued_tokens import IssuedToken
 from appswitch.features.secure.trust.ledger import Ledger
 from appswitch.features.secure.trust.signing import Signer, Untrusted
-from appswitch.features.secure.trust.statements import level_of
 from appswitch.features.secure.trust.succession import Succession
 from appswitch.router.membership import Membership
 
@@ -113,13 +113,12 @@ class HostCredentials:
         stored = self._stored
         stored.authority_secret = self.admin.secret if self.admin else b""
         stored.authority, stored.statements = self.ledger.authority.der, list(self.ledger.statements.values())
-        stored.tokens = [list(token if token.absence else token[:-1]) for token in self.tokens]
+        stored.tokens = [list(token) for token in self.tokens]
         stored.certificate, stored.successions = self.host.der, [each.statement for each in self.successions]
         stored.is_rotating, stored.is_left_out = self.is_rotating, self.is_left_out
         rotating = self.ledger.rotating_admin()
         stored.rotating_admin = rotating.name if rotating and rotating.key != self.host.key else ""
-        has_new_kinds = any(level_of(statement) > 1 for statement in stored.statements)
-        stored.format = 2 if has_new_kinds or self.is_left_out or any(token.absence for token in self.tokens) else 1
+        stored.format = formats.TRUST_FILES[-1]
         stored.others, stored.is_removed = len(self.peers), not self.is_member
         self._membership_path = identity_files.path_for_saving(self._membership_path, stored.label)
         trust_file.save(self._membership_path, stored)

@@ -81,7 +81,7 @@ class TunnelMonitor:
         self._reading: tuple[float, asyncio.Future[dict[bytes, PeerTraffic] | None]] | None = None
 
     async def open(self) -> None:
-        """Open the probe port. Without one, the others probe this host as they do version 0.3.0."""
+        """Open the probe port. Without one, the others probe this host at its gossip port."""
         previous, port_range = self._endpoint(self._identity.host), self._mesh.settings().port_range
         try:
             await self.server.open(previous.probe_port if previous else 0, port_range or tunnel_rules.ephemeral_ports())
@@ -312,7 +312,7 @@ class TunnelMonitor:
                 outside = ProbeOutcome.ANSWERED
                 here.cancel()
                 here = asyncio.create_task(self.observe_end(host))
-                report = await link.ask({"op": "tunnel"})  # 0.3.0 refuses this
+                report = await link.ask({"op": "tunnel"})
                 there = TunnelEnd(**{name: report.get(name) is not False for name in vars(there)})
         except ConnectionRefusedError:
             outside = ProbeOutcome.REFUSED

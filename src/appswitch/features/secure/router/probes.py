@@ -2,11 +2,11 @@
 
 Each switch answers at a *probe port* of its tunnel address. That port is chosen like those of services, so a firewall
 treats them alike. By TCP, a request is a 2-byte length and that many bytes, and the answer repeats it. By UDP, a
-datagram that begins with "?" is answered by one of the same size. Version 0.3.0 has no probe port: its switch answers a
-padded gossip ping, and its kernel an ICMP echo request.
+datagram that begins with "?" is answered by one of the same size. If a host has found no free probe port, its switch
+answers a padded gossip ping, and its kernel an ICMP echo request.
 
 A request of length 0 that is followed by padding is a *keepalive*. It is answered by a reset, so the whole exchange
-takes four packets. Versions 0.4.0 and 0.5.0 repeat the length first.
+takes four packets.
 """
 
 import asyncio

@@ -33,7 +33,7 @@ from appswitch.linux.network import wireguard
 from appswitch.model.secure import tunnel, tunnel_health
 from appswitch.router.extension import RouterInterface
 from appswitch.router.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
-from appswitch.table.cluster.trust import AUTHORITY, FAILURES, PROBLEMS, UNREACHED
+from appswitch.table.cluster.trust import AUTHORITY, FAILURES, PROBLEMS
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.router")
@@ -222,12 +222,10 @@ class Trust:
             if member.identity.admin and member.ledger.stage < ledger.ENFORCED:
                 port = tunnel.port_beside(self._settings.gossip_port)
                 offer = [member.ledger.authority.pin, self._router.here.address, port]
-        unreached = [name for name, failure in failures.items() if failure != tunnel_health.TCP_PORT]
         values = {
             PROBLEMS: problems or None,
             AUTHORITY: offer,
             FAILURES: failures or None,
-            UNREACHED: unreached or None,
         }
         with suppress(OSError):  # the next call retries
             for kind, value in values.items():
@@ -262,7 +260,7 @@ class Trust:
     async def answer(self, message: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
         """Handle a `ManageTrust` request and return the reply. `names` are the members that have not left."""
         try:
-            request = validation.parse({**message, "op": ManageTrust.op})  # a supervisor of 0.3.0 may omit `op`
+            request = validation.parse(dict(message))
             assert isinstance(request, ManageTrust)
             if request.action == "init":
                 await self._init()

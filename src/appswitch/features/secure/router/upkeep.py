@@ -83,7 +83,7 @@ class AdminUpkeep:
         )
 
     async def _seen_by(self, host: CertifiedHost) -> list[str] | None:
-        """Return the members that `host` sees alive, or None if it does not answer. Version 0.3.0 names none."""
+        """Return the members that `host` sees alive, or None if it does not answer."""
         try:
             async with asyncio.timeout(exchange.TIMEOUT), self._member.transport.connect(host) as link:
                 await link.send({"op": "live"})
@@ -100,14 +100,7 @@ class AdminUpkeep:
 
     async def _compact(self) -> None:
         ledger, key = self._ledger, self._identity.host.key
-        self.problems.pop("size", None)
         if self._admin is None or not compaction.droppable(ledger, key, has_all_admins=True):
-            return
-        if outdated := ledger.outdated():
-            self.problems["size"] = (
-                f"former hosts cannot be dropped from the list of members, because some hosts are too old "
-                f"({format_names(outdated)}): run `appswitch up --upgrade` there, or remove them"
-            )
             return
         admins = [host for host in self._identity.peers if ledger.is_admin(host.key)]
         errors = await asyncio.gather(*map(self._member.exchange.sync_with, admins))

@@ -1,8 +1,8 @@
 """Issues and verifies a secure cluster's X.509 certificates. They are valid from 1950 to 9999, so clocks may be off.
 
 A host's certificate binds its name (the common name), its Ed25519 key, its tunnel address, and two URIs: `wireguard:`
-with its tunnel key in hex, and `token:` with the id of the token that admitted it. After version 0.3.0 two more may
-follow: `issuer:` identifies the admin host that issued it, and `absence:` has an ephemeral host's limit in seconds.
+with its tunnel key in hex, and `token:` with the id of the token that admitted it. Two more may follow:
+`issuer:` identifies the admin host that issued it, and `absence:` has an ephemeral host's limit in seconds.
 """
 
 import datetime

@@ -2,10 +2,10 @@
 
 A checkpoint invalidates every certificate of one *issuer* up to a serial, except those that it lists. Its author must
 therefore know all of that issuer's certificates. An admin knows its own, whatever the network does. It takes over those
-of an issuer that is no longer a member, and those of version 0.3.0, which name none, only after it has synchronized
+of an issuer that is no longer a member, and those that name no issuer, only after it has synchronized
 with all other admins.
 
-About 64 former hosts are kept for each admin. Compaction starts when no member runs 0.3.0, which then cannot join.
+About 64 former hosts are kept for each admin.
 """
 
 from collections.abc import Container
@@ -36,12 +36,12 @@ def droppable(ledger: Ledger, own_key: bytes, *, has_all_admins: bool) -> list[C
 def compact(
     ledger: Ledger, admin: Signer, own_key: bytes, now: float, *, has_all_admins: bool, tokens: Container[str] = ()
 ) -> list[bytes]:
-    """Return the statements that drop former hosts. There are none while a member runs 0.3.0, which ignores them.
+    """Return the statements that drop former hosts.
 
     A removal may have revoked a token. A revocation takes its place if the token is among this admin's unexpired
     `tokens`, or may be another admin's.
     """
-    dropped = [] if ledger.outdated() else droppable(ledger, own_key, has_all_admins=has_all_admins)
+    dropped = droppable(ledger, own_key, has_all_admins=has_all_admins)
     burned = ledger.burned_tokens() - ledger.revoked_tokens() - {""}
     has_other_admins = any(ledger.is_admin(host.key) for host in ledger.members.values() if host.key != own_key)
     needed = (

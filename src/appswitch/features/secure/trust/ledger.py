@@ -9,13 +9,13 @@ import ipaddress
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
+from appswitch import previous_release
 from appswitch.features.secure.trust.certificates import Authority, CertificateRequest, CertifiedHost
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.features.secure.trust.statements import (
     CERTIFICATE,
     CHECKPOINT,
     ENDPOINT,
-    LEVEL,
     PROPOSAL,
     REMOVAL,
     REVOCATION,
@@ -26,7 +26,6 @@ from appswitch.features.secure.trust.statements import (
     fields_of,
     id_of,
     is_signed_by,
-    level_of,
     sign,
 )
 from appswitch.features.secure.trust.statements import HostEndpoint as HostEndpoint
@@ -153,11 +152,6 @@ class Ledger:
         entry = self._entries[ENDPOINT].get(key)
         return entry.rank if entry else 0
 
-    def outdated(self) -> list[str]:
-        """Return the names of the members whose version knows neither checkpoints nor rotation."""
-        endpoints = ((name, self.endpoint(host.key)) for name, host in self.members.items())
-        return sorted(name for name, endpoint in endpoints if endpoint and endpoint.level < LEVEL)
-
     def statement(self, kind: bytes, subject: bytes = b"") -> bytes | None:
         entry = self._entries[kind].get(subject)
         return entry.statement if entry else None
@@ -172,10 +166,6 @@ class Ledger:
     def covering(self, host: CertifiedHost) -> list[bytes]:
         """Return the checkpoints that prove a certificate to be invalid."""
         return [entry.statement for entry in self._entries[CHECKPOINT].values() if entry.value.covers(host)]
-
-    def for_level(self, level: int) -> dict[bytes, bytes]:
-        """Return the statements that a host of this level accepts, by id."""
-        return {id_: statement for id_, statement in self.statements.items() if level_of(statement) <= level}
 
     def burned_tokens(self) -> set[str]:
         """Return the ids of the tokens that are compromised, because an admin removed a host that joined with them."""
@@ -266,7 +256,7 @@ class Ledger:
                 and _is_endpoint(address, port, self.authority)
                 and is_signed_by(statement, key)
             ):
-                endpoint = HostEndpoint(address, port, session, is_admin, _field(rest, 0, 0), _field(rest, 1, 1))
+                endpoint = HostEndpoint(address, port, session, is_admin, _field(rest, 0, 0))
                 return key, _Entry(number, statement, endpoint)
             case b"s", [int(stage), *_] if is_by_authority():
                 return b"", _Entry(stage, statement, None)
@@ -318,7 +308,8 @@ class Ledger:
         return certificate_statement(self.authority.issue(signer, request, address, token, serial, issuer, absence))
 
     def endpoint_statement(self, signer: Signer, endpoint: HostEndpoint) -> bytes:
-        return sign(signer, ENDPOINT, [signer.public, self.announcements(signer.public) + 1, *endpoint])
+        number = self.announcements(signer.public) + 1
+        return sign(signer, ENDPOINT, [signer.public, number, *endpoint, *previous_release.ENDPOINT_FIELDS])
 
 
 def _field(fields: list[object], index: int, default: int) -> int:

@@ -3,7 +3,7 @@
 A statement is one byte for its kind, followed by:
 
     certificate   a host's certificate, in DER
-    endpoint      [key, number, address, gossip port, session, is admin, probe port, level], signed by that host
+    endpoint      [key, number, address, gossip port, session, is admin, probe port], signed by that host
     removal       [key, keeps token, time, user, host, reason], signed by the authority, or by that host when it leaves
     stage         [stage], signed by the authority, like all that follow
     checkpoint    [issuer, floor, kept serials]
@@ -11,7 +11,7 @@ A statement is one byte for its kind, followed by:
     proposal      [number, key of the admin host, certificate of the next authority]
 
 The lists are MessagePack, followed by a signature of all preceding bytes. A host is identified by its Ed25519 key.
-Version 0.3.0 has *level* 1: it knows only the first four kinds, and ignores the fields that were added since.
+Further fields at the end of a list are ignored.
 """
 
 import hashlib
@@ -19,14 +19,11 @@ from typing import NamedTuple
 
 import msgpack
 
-from appswitch import formats
 from appswitch.features.secure.trust.certificates import CertifiedHost
 from appswitch.features.secure.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, is_signed
 from appswitch.model.secure import tunnel
 
 CERTIFICATE, ENDPOINT, REMOVAL, STAGE, CHECKPOINT, REVOCATION, PROPOSAL = b"c", b"e", b"r", b"s", b"k", b"t", b"n"
-#: This version's level.
-LEVEL = formats.STATEMENT_LEVEL
 _ID_SIZE = 12
 
 
@@ -37,9 +34,8 @@ class HostEndpoint(NamedTuple):
     gossip_port: int
     session: bytes
     is_admin: bool
-    #: The port inside the tunnel at which the host answers probes, or 0 if it runs 0.3.0.
+    #: The port inside the tunnel at which the host answers probes, or 0 if it has none.
     probe_port: int = 0
-    level: int = LEVEL
 
     @property
     def port(self) -> int:
@@ -112,11 +108,6 @@ def revocation(signer: Signer, token: str, now: float) -> bytes:
 
 def proposal_statement(signer: Signer, proposal: RotationProposal) -> bytes:
     return sign(signer, PROPOSAL, [*proposal])
-
-
-def level_of(statement: bytes) -> int:
-    """Return the level that a host needs to accept this statement."""
-    return 1 if statement[:1] in (CERTIFICATE, ENDPOINT, REMOVAL, STAGE) else LEVEL
 
 
 def id_of(statement: bytes) -> bytes:

@@ -34,8 +34,6 @@ class Succession(NamedTuple):
 
 def obstacle(ledger: Ledger, present: Collection[str], live: Collection[str], *, force: bool) -> str | None:
     """Return why the authority should not be replaced for only the members `present`, or None. Gossip sees `live`."""
-    if outdated := [name for name in ledger.outdated() if name in present]:
-        return f"some hosts are too old ({format_names(outdated)}): run `appswitch up --upgrade` there, or remove them"
     away = sorted(ledger.members.keys() - set(present))
     if force:
         return None

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 lazy import difflib
 lazy import tomllib
 
-from appswitch.model import capabilities, domains
+from appswitch.model import domains
 from appswitch.model.apps import app_tags
 from appswitch.model.policy.document import values
 from appswitch.model.policy.document.positions import KeyPath, Positions
@@ -91,14 +91,6 @@ class PolicyDocument(NamedTuple):
         owners = Owners(self.owners, title, network)
         return Policy(title, RuleIndex(self.compiled), self.default, self.default_line, owners)
 
-    def features(self) -> dict[str, int]:
-        """Return the capabilities that a host needs to enforce this policy, each with the line of its first use."""
-        lines = {
-            capabilities.OWNERS: [owner.line for owner in self.owners],
-            capabilities.DOMAINS: [rule.line for rule in self.rules if rule.server.domains],
-        }
-        return {feature: uses[0] for feature, uses in lines.items() if uses}
-
 
 def read(text: str, *, allow_unknown_keys: bool = False) -> PolicyDocument:
     """Parse a new policy. Raises Invalid if it is wrong, and UnknownKeys unless such keys are allowed."""
@@ -128,11 +120,6 @@ def _read(text: str, *, strict: bool, stored: bool = False) -> PolicyDocument:
     if strict and (unknown := list(islice(_unknown_keys(top, positions), _MAX_UNKNOWN_KEYS))):
         raise UnknownKeys(sorted(unknown))
     return _Reader(positions, stored=stored).document(top)
-
-
-def needs_toml_1_1(text: str) -> bool:
-    """Return whether a stored policy has syntax that only some versions of Python read."""
-    return any(toml_version.new_syntax(_normalize_newlines(text)))
 
 
 def _check_toml_version(text: str) -> None:
