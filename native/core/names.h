@@ -82,7 +82,7 @@
         AT(ConnectionAddresses, server_port, 4) \
     CLASS(Buffers) X(option) X(pass_rights) \
     CLASS(Peers) X(_pids) \
-    CLASS(Receiver) X(_postpone) X(apply_reset) X(is_connection) X(receive) \
+    CLASS(Receiver) X(_postpone) X(apply_reset) X(receive) \
     CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
     CLASS(Peer) X(_next_check_at) X(_lost) X(_plain_until) X(slow_handshakes) X(unanswered) \
     CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \

@@ -98,10 +98,8 @@ int carrier_receive(int carrier, struct connection_addresses *addresses)
         memcpy(&end, control.buffer + CMSG_LEN(0), sizeof end);
         own(end);
     }
-    if (size != sizeof *addresses)
+    if (size != sizeof *addresses || end < 0)
         return -1;
-    if (end < 0)
-        return is_true(METHOD(GET(core.worker, receiver), is_connection, integer(carrier))) ? carrier : -1;
     if (peer.pid != core.pid) /* wait until the sender has closed its copy */
         poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)));
     if (addresses->word)

@@ -6,13 +6,11 @@ the kernel's own accept queue, wakes the server as a TCP connection would, and s
 """
 
 import _socket
-import fcntl
 import logging
 import os
 import select
 import socket
 import struct
-import termios
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -36,9 +34,7 @@ _CREDENTIALS = struct.Struct("iII")
 ARRIVAL_MS = 20  # enough for another worker to get from connect() to sendmsg() or on to close(), unless it is delayed
 # These are plain ints, because operations on the enums of `socket` cost microseconds.
 _NO_WAIT = int(socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
-_PEEK, _CONTROL_TRUNCATED = int(socket.MSG_PEEK), int(socket.MSG_CTRUNC)
 _UNIX, _CARRIER = int(socket.AF_UNIX), int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-_unread_count = bytearray(4)  # the C int that FIONREAD fills
 _polls: dict[int, select.poll] = {}
 
 
@@ -168,7 +164,7 @@ class Receiver:
     def receive(self, fd: int) -> tuple[int, ConnectionAddresses] | None:
         """Return the end and its addresses from the carrier `fd`, or None if they are missing or not the switch's.
 
-        Closes `fd`, unless it is postponed or is itself the end.
+        Closes `fd`, unless it is postponed.
         """
         carrier = view(fd)
         end = -1  # setting it to `fd` keeps that open
@@ -182,19 +178,15 @@ class Receiver:
                 end = fd
                 self._postpone(fd)
                 return None
-            if received is None:
+            if received is None or received[1] < 0:
                 return None
-            addresses, passed_fd = received
-            if passed_fd >= 0:
-                end = passed_fd
-                _await_sender(carrier)
-                if addresses.marker:
-                    view(end).recv(1, _NO_WAIT)
-                    addresses = addresses._replace(marker=0)
-                if addresses.kind == UNIX and unix_reset.urgent_byte(view(end)) == unix_reset.BYTE:
-                    end = self.apply_reset(end)
-            elif self.is_connection(fd):
-                end = fd
+            addresses, end = received
+            _await_sender(carrier)
+            if addresses.marker:
+                view(end).recv(1, _NO_WAIT)
+                addresses = addresses._replace(marker=0)
+            if addresses.kind == UNIX and unix_reset.urgent_byte(view(end)) == unix_reset.BYTE:
+                end = self.apply_reset(end)
             return (end, addresses) if end >= 0 else None
         finally:
             if end != fd:
@@ -213,15 +205,6 @@ class Receiver:
         if (replacement := unix_reset.apply_request(end, self._buffers.apply)) != end:
             os.close(end)
         return replacement
-
-    def is_connection(self, fd: int) -> bool:
-        """Prepare a carrier of version 0.1.0, which is itself the connection. Return False if it is unusable."""
-        carrier = view(fd)
-        self._buffers.apply(carrier)
-        if self._buffers.pass_rights and _has_queued_descriptors(carrier):
-            self._refuse("a program sent descriptors over a connection that nobody had accepted yet; closed")
-            return False
-        return True
 
     def _refuse(self, message: str) -> None:
         self._counters.add("strangers")
@@ -249,16 +232,6 @@ def _await_sender(carrier: _socket.socket) -> None:
         pid, _, _ = _CREDENTIALS.unpack(carrier.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
         if pid != os.getpid():
             wait_readable(carrier.fileno(), ARRIVAL_MS)
-
-
-def _has_queued_descriptors(sock: _socket.socket) -> bool:
-    """Return whether the peer sent descriptors before SO_PASSRIGHTS was turned off."""
-    fcntl.ioctl(sock.fileno(), termios.FIONREAD, _unread_count)
-    waiting = int.from_bytes(_unread_count, "little")
-    if not waiting:
-        return False
-    _, _, flags, _ = sock.recvmsg(waiting, 0, _NO_WAIT | _PEEK)  # none is received, because closing it could block
-    return bool(flags & _CONTROL_TRUNCATED)
 
 
 def wait_readable(fd: int, timeout_ms: int) -> int:

@@ -181,7 +181,8 @@ def test_reservations_hold_behind_a_gateway_and_queries_never_bypass_it(hosts, u
     gone.close()
     member.up()
     await_reserved(admin, ("gone", "h2", False))
-    assert caller(f"reaches('{SECOND}')") == "EHOSTUNREACH"
+    member.cli("reservations", "release", "gone")  # on this host only, so that the gateway must refuse the address
+    wait_until(lambda: caller(f"reaches('{SECOND}')") and "reserved" in str(admin.ask("denials")), admin.describe)
     for actor in (db, caller):
         actor.close()
     # Without its gateway, a program's queries do not leave by its own host.

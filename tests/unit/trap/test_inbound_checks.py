@@ -70,17 +70,6 @@ def test_a_successor_gets_only_the_clients_that_could_reach_it_themselves():
     assert not is_reachable(INGRESS)
 
 
-@pytest.mark.parametrize(("data", "has_descriptor"), [(b"", False), (b"early", False), (b"early", True)])
-def test_a_connection_of_the_first_release_brings_no_descriptors(data, has_descriptor):
-    receiver = handoff.Receiver(None, Mock(pass_rights=True), Mock(), None)
-    client, carrier = socket.socketpair()
-    with client, carrier, open(os.devnull) as file:
-        socket.send_fds(client, [data], [file.fileno()] * has_descriptor)
-        assert receiver.is_connection(carrier.fileno()) == (not has_descriptor)
-        client.close()
-        assert carrier.recv(9) == data
-
-
 def test_a_stranger_who_connects_first_does_not_become_half_of_a_pair(monkeypatch):
     def listen_and_connect(acceptor, listen=socket.socket.listen):
         listen(acceptor)
