@@ -59,6 +59,13 @@ def write_all(files: Sequence[File], directory_mode: int = 0o700, suffix: str = 
         raise
 
 
+def replace_without_sync(path: str, data: bytes) -> None:
+    """Replace a file so that readers never see a part of it. A power cut may damage it. Raises OSError."""
+    with open(f"{path}.new", "wb") as file:
+        file.write(data)
+    os.replace(f"{path}.new", path)
+
+
 def remove_durably(path: str) -> bool:
     """Remove a file so that a power cut cannot bring it back. Returns whether it existed. Raises OSError."""
     if not os.path.lexists(path):  # on a read-only file system, unlink() fails even for a missing file

@@ -185,7 +185,7 @@ def test_health_checks_pass_strict_and_send_a_valid_host(pair, actor_on):
 
 
 @pytest.mark.extended
-def test_commands_take_a_part_on_all_hosts_also_older_ones(hosts, actor_on, appswitch_command, public):
+def test_commands_take_a_part_on_all_hosts_also_of_the_previous_release(hosts, actor_on, appswitch_command, public):
     new, old = lab = hosts(2)
     use(old, Versions(appswitch_command, public).released)
     lab.up()

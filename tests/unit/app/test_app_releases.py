@@ -97,7 +97,7 @@ def test_going_back_keeps_the_latest_settings(site):
 
 @pytest.mark.security
 def test_a_sandbox_that_was_stored_without_the_link_is_not_lifted(site):
-    (site.path / "current").unlink()  # so that the files are those of 0.5.0
+    (site.path / "current").unlink()  # so that the sandbox is stored without it
     site.enter("releases/one")
     site.up("--sandbox")
     site.link("two")

@@ -57,7 +57,7 @@ def asker(resolvers, given, owner=POD, allowed="a.test", **fields):
         ("0.0.0.0", ["0.0.0.0"], POD, False),
         (DOCKER_DNS, [DOCKER_DNS], POD, False),
         (NEIGHBOUR, [NEIGHBOUR], POD, False),
-        # Version 0.4.0 has started it.
+        # The servers that its engine has given it are not known.
         (SERVICE, None, POD, True),
         (DOCKER_DNS, None, "", True),
         (CACHE, None, POD, False),
@@ -123,7 +123,10 @@ def test_a_pod_keeps_the_files_from_before_its_first_container(tmp_path):
 
 def test_no_file_counts_that_the_pod_may_have_written_earlier(tmp_path):
     pod = PodFolder(tmp_path)
-    assert (pod.start().given_resolvers, pod.start().extra_hosts) == (None, [])  # 0.4.0 has created its pause container
+    assert (pod.start().given_resolvers, pod.start().extra_hosts) == (
+        None,
+        [],
+    )  # no copies were left
     pod.create_pause()
     pod.hosts = pod.hosts.rename(tmp_path / "etc-hosts")  # a volume
     assert pod.start().extra_hosts == []

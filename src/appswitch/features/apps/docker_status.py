@@ -13,6 +13,7 @@ from typing import NamedTuple
 from appswitch.features.apps.state import StateDir
 from appswitch.features.docker.link import RunningContainer
 from appswitch.features.docker.settings import SOCKET_SUFFIX, DockerSettings
+from appswitch.linux import storage
 from appswitch.model.sandbox.user_folders import DOCKER
 
 
@@ -41,9 +42,7 @@ def write(status: DockerStatus) -> None:
     """Replace the file. Raises OSError."""
     path = _path(status.settings.socket)
     document = {"settings": status.settings._asdict(), "containers": [each._asdict() for each in status.containers]}
-    with open(f"{path}.new", "w") as file:
-        json.dump(document, file)
-    os.replace(f"{path}.new", path)
+    storage.replace_without_sync(path, json.dumps(document).encode())
 
 
 def remove(settings: DockerSettings) -> None:

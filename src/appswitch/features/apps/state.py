@@ -116,8 +116,7 @@ class StateDir:
         """Save the status, without fsync because the parts do not survive a crash. Needs the lock. Raises OSError."""
         document = record._asdict() | {"parts": [row._asdict() for row in record.parts]}
         document["boot"] = record.boot or procfs.boot_id()
-        (self.path / "status.new").write_text(json.dumps(document))
-        os.replace(self.path / "status.new", self.path / "status.json")
+        storage.replace_without_sync(str(self.path / "status.json"), json.dumps(document).encode())
 
     def saved_at(self) -> float:
         """Return the time of the last `write`, or 0."""
@@ -131,8 +130,7 @@ class StateDir:
         try:
             if origin != read_origin(self.path):
                 self.logs.mkdir(0o700, exist_ok=True)
-                (self.path / "origin.new").write_text(json.dumps(origin._asdict()))
-                os.replace(self.path / "origin.new", self.path / _ORIGIN)
+                storage.replace_without_sync(str(self.path / _ORIGIN), json.dumps(origin._asdict()).encode())
         except OSError as error:
             raise self.unusable_error(error) from None
 
