@@ -242,8 +242,8 @@ $(INSTALLED)-kubernetes: $(INSTALLED) | core
 	@tools/venv.sh $(VENV) kubernetes
 	@touch $@
 
-# Build the DaemonSet's image and manifest into dist/ (IMAGE=NAME:TAG).
-image: core $(INSTALLED)-kubernetes
+# Build the DaemonSet's image and manifest into dist/ (IMAGE=NAME:TAG; needs micromamba).
+image: core
 	@left_out="$$(tools/debian-packages.sh patchelf)" && test -z "$$left_out"
 	@PYTHONPATH=tools $(VENV_PYTHON) -m packages.image dist "$(IMAGE)"
 
@@ -300,7 +300,7 @@ test-starter: core
 	@tools/debian-packages.sh git iproute2 chromium chromium-driver >/dev/null
 	@$(VENV_PYTHON) -m pytest tests/external/starter/check_starter.py -o faulthandler_timeout=0 $(PYTEST_ARGS)
 
-# Build a deb, an rpm, a wheel and an sdist into dist/.
+# Build a deb, an rpm, a wheel and an sdist into dist/. The first two carry conda-forge's Python, which needs micromamba.
 packages: bpf
 	@tools/debian-packages.sh rpm >/dev/null
 	@PYTHONPATH=tools $(VENV_PYTHON) -m packages "$(RELEASE)"

@@ -2,16 +2,19 @@
 %global __os_install_post %{nil}
 %global debug_package %{nil}
 %global _build_id_links none
+%global _binary_payload w9.zstdio
 
 Name: appswitch
 Version: $version
 Release: $release
 Summary: Names, addresses and policy for unmodified programs
-License: Apache-2.0 AND MIT AND (MIT OR GPL-2.0-only) AND LGPL-2.1-or-later
+# Those of AppSwitch and glibc, and the main ones of what is bundled. /usr/libexec/appswitch/licences has the details.
+License: Apache-2.0 AND MIT AND (MIT OR GPL-2.0-only) AND LGPL-2.1-or-later AND Python-2.0 AND BSD-3-Clause AND MPL-2.0
 # The container runtime and the launcher are statically linked.
 Provides: bundled(glibc) = $static_libc
+Provides: bundled(python3), bundled(openssl)
 AutoReqProv: no
-Requires: python3 >= $python, glibc >= $libc, $libraries
+Requires: glibc >= $libc, libgcc
 Suggests: iproute, nftables, wireguard-tools
 Requires(post): /usr/sbin/groupadd
 
@@ -23,7 +26,6 @@ cp -a "$root/." "%{buildroot}"
 
 # Not before the old version's files are gone.
 %posttrans
-/usr/bin/python3 -m compileall -fq /usr/lib/appswitch
 /usr/libexec/appswitch/hook installed
 
 %preun
@@ -31,13 +33,11 @@ if [ "$$1" = 0 ]; then
   /usr/libexec/appswitch/hook removing
   rm -f /etc/systemd/system/multi-user.target.wants/appswitch.service
 fi
-find /usr/lib/appswitch -name __pycache__ -prune -exec rm -rf {} + || true
 
 %files
 %dir /etc/appswitch
 %config(noreplace) /etc/appswitch/appswitch.toml
 /usr/bin/appswitch
-/usr/lib/appswitch
 /usr/lib/systemd/*/appswitch.service
 /usr/libexec/appswitch
 /usr/share/bash-completion/completions/*

@@ -12,3 +12,4 @@ command -v micromamba >/dev/null || {
 version=$(tr -d '[:space:]' <"$(dirname "$0")/../.python-version") processor=${3:-$(uname -m)}
 micromamba create --quiet --yes --no-pyc --always-copy --prefix "$(realpath -m "$1")" --relocate-prefix "$2" \
   --platform "linux-${processor/x86_64/64}" --override-channels --channel conda-forge "python=$version.*=*_cp${version/./}" >&2
+chmod -R go-w "$1"

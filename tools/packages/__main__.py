@@ -6,7 +6,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from . import python, system
+from . import python, system, tree
 
 
 def main(release: str) -> None:
@@ -16,9 +16,11 @@ def main(release: str) -> None:
         work, out = Path(temporary), Path(temporary, "dist")
         print("Building the sdist and the wheel", flush=True)
         wheel = python.build(work, out)
+        print("Collecting Python and the libraries", flush=True)
+        files = tree.build(wheel, work)
         print("Building the deb and the rpm", flush=True)
-        system.deb(wheel, work / "deb", release, out)
-        system.rpm(wheel, work / "rpm", release, out)
+        system.deb(wheel, files, work / "deb", release, out)
+        system.rpm(wheel, files, work / "rpm", release, out)
         shutil.rmtree("dist", ignore_errors=True)
         shutil.move(out, "dist")
     print(*sorted(Path("dist").iterdir()), sep="\n")

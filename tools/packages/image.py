@@ -1,7 +1,7 @@
 """Builds the DaemonSet's image and manifest into a directory: python -m packages.image DIRECTORY IMAGE.
 
-The image holds one release (see `appswitch.features.kubernetes.install`): this Python, AppSwitch, and every library
-that they load, the C library included. So it runs on any node of this architecture. No engine or registry is involved.
+The image holds one release (see `appswitch.features.kubernetes.install`): the packages' tree, and the build machine's
+C library. So it runs on any node of this architecture. No engine or registry is involved.
 """
 
 import hashlib
@@ -12,110 +12,73 @@ import re
 import shutil
 import subprocess
 import sys
-import sysconfig
 import tarfile
 import tempfile
-from importlib import metadata
 from pathlib import Path
-
-from packaging.requirements import Requirement
 
 from appswitch import __version__
 from appswitch.features.kubernetes.install import RELEASES, UNIT_TEMPLATE
 
-from . import licences
-from .python import run, write
+from . import licences, python, tree
+from .python import CHECKOUT, run, write
 
 DEFAULT_NAME = "localhost/appswitch:latest"
-_ROOT = Path(__file__).parents[2]
 _OCI = "application/vnd.oci.image."
-_STDLIB = f"lib/python{sysconfig.get_python_version()}"
-_UNUSED_STDLIB = ("test", "idlelib", "tkinter", "turtledemo", "lib2to3", "ensurepip", "config-*", "*-packages")
-_UNUSED_MODULES = ("_tkinter*", "_test*", "_dbm*", "_gdbm*", "nis.*", "sitecustomize.py", "__pycache__")
-_COMMAND = "#!{python}\nimport sys\n\nfrom appswitch.__main__ import main\n\nsys.exit(main())\n"
 
 
 def build(out: Path, name: str = DEFAULT_NAME) -> None:
     """Write appswitch-image.tar and the manifests into `out`."""
     out.mkdir(parents=True, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="as-image-") as work:
-        tree = Path(work, "release")
-        loader = _collect(tree)
-        release = RELEASES / f"{__version__}-{_digest(tree)}"
-        _relocate(tree, release, loader)
-        _write_archive(out / "appswitch-image.tar", _layer(tree, release), name, release)
-    for manifest in (_ROOT / "packaging/kubernetes").glob("*.yaml"):
+    with tempfile.TemporaryDirectory(prefix="as-image-") as temporary:
+        work = Path(temporary)
+        files = tree.build(python.build(work, work / "dist"), work)
+        write(files / UNIT_TEMPLATE, (CHECKOUT / "packaging/systemd/system/appswitch.service").read_text())
+        loader = _add_system_libraries(files)
+        release = RELEASES / f"{__version__}-{_digest(files)}"
+        _relocate(files, release, loader)
+        _write_archive(out / "appswitch-image.tar", _layer(files, release), name, release)
+    for manifest in (CHECKOUT / "packaging/kubernetes").glob("*.yaml"):
         (out / manifest.name).write_text(manifest.read_text().replace(DEFAULT_NAME, name))
 
 
-def _collect(tree: Path) -> str:
-    """Copy Python, AppSwitch and their libraries into `tree`. Return the name of the dynamic loader."""
-    site, python = tree / "site", tree / "bin/python3"
-    unused = shutil.ignore_patterns(*_UNUSED_STDLIB, *_UNUSED_MODULES)
-    shutil.copytree(sysconfig.get_path("stdlib"), tree / _STDLIB, ignore=unused, ignore_dangling_symlinks=True)
-    shutil.copytree(_ROOT / "src/appswitch", site / "appswitch", ignore=shutil.ignore_patterns("__pycache__"))
-    if not (any(site.glob("appswitch/trap/*.so")) and (site / "appswitch/features/containers/bin").exists()):
-        sys.exit("The compiled parts of AppSwitch are missing: `make core` shows why they are not built.")
-    for distribution in _requirements("appswitch", "kubernetes").values():
-        for file in distribution.files or ():
-            if (
-                file.parts[0] != ".."
-                and file.suffix not in (".pyc", ".pth")
-                and file.parts[:2] != ("kubernetes", "aio")
-            ):
-                (site / file).parent.mkdir(parents=True, exist_ok=True)
-                shutil.copy(str(file.locate()), site / file)
-    write(tree / "bin/python3._pth", f"../{_STDLIB}\n../{_STDLIB}/lib-dynload\n../site\nimport site\n")
-    write(tree / UNIT_TEMPLATE, (_ROOT / "packaging/systemd/system/appswitch.service").read_text())
-    for name in ("LICENSE", "LICENSE-MIT"):
-        shutil.copy(_ROOT / name, tree)
-    shutil.copy(sys.executable, python)
-    loader = run("patchelf", "--print-interpreter", python).strip()
-    listing = subprocess.run(["ldd", sys.executable, *tree.rglob("*.so")], capture_output=True, text=True).stdout
+def _add_system_libraries(files: Path) -> str:
+    """Copy the libraries that the tree needs of this system. Return the name of the dynamic loader."""
+    loader = run("patchelf", "--print-interpreter", files / tree.PYTHON).strip()
+    listing = subprocess.run(["ldd", *tree.binaries(files)], capture_output=True, text=True).stdout
     libraries = {Path(name) for name in (loader, *re.findall(r"=> (/\S+)", listing))}
-    libraries = {library for library in libraries if not library.is_relative_to(tree)}
+    libraries = {library for library in libraries if not (files / "lib" / library.name).exists()}
+    libraries = {library for library in libraries if not library.is_relative_to(files)}
     for library in libraries:
-        shutil.copy(library, tree / "lib")
-    licences.write(tree / "licences", [Path(sys.executable), *libraries])
+        shutil.copy(library, files / "lib")
+    licences.add_for_system(files / "licences", libraries)
     return Path(loader).name
 
 
-def _requirements(name: str, extra: str = "") -> dict[str, metadata.Distribution]:
-    """Return the installed direct and indirect dependencies of a distribution."""
-    found = {}
-    for requirement in map(Requirement, metadata.requires(name) or ()):
-        if requirement.marker is None or requirement.marker.evaluate({"extra": extra}):
-            found[requirement.name.lower()] = metadata.distribution(requirement.name)
-            found |= _requirements(requirement.name)
-    return found
-
-
-def _digest(tree: Path) -> str:
+def _digest(files: Path) -> str:
+    """Leave out the bytecode, which records when its source was written."""
     digest = hashlib.sha256(Path(__file__).read_bytes())
-    for path in sorted(filter(Path.is_file, tree.rglob("*"))):
-        digest.update(bytes(path.relative_to(tree)) + hashlib.sha256(path.read_bytes()).digest())
+    for path in sorted(path for path in files.rglob("*") if path.is_file() and path.suffix != ".pyc"):
+        digest.update(bytes(path.relative_to(files)) + hashlib.sha256(path.read_bytes()).digest())
     return digest.hexdigest()[:12]
 
 
-def _relocate(tree: Path, release: Path, loader: str) -> None:
+def _relocate(files: Path, release: Path, loader: str) -> None:
     """Make the tree run from `release`. DT_RPATH, unlike DT_RUNPATH, also covers the libraries of Python's modules."""
-    python = tree / "bin/python3"
-    run("patchelf", "--set-interpreter", release / "lib" / loader, python)
-    run("patchelf", "--force-rpath", "--set-rpath", release / "lib", python)
-    write(tree / "bin/appswitch", _COMMAND.format(python=release / "bin/python3"), 0o755)
-    options = ["-q", "-j0", "--invalidation-mode=unchecked-hash", "-s", tree, "-p", release]
-    run(sys.executable, "-m", "compileall", *map(str, options), tree)
+    run("patchelf", "--set-interpreter", release / "lib" / loader, files / tree.PYTHON)
+    run("patchelf", "--force-rpath", "--set-rpath", release / "lib", files / tree.PYTHON)
+    write(files / "bin/appswitch", tree.command(release), 0o755)
 
 
-def _layer(tree: Path, release: Path) -> bytes:
+def _layer(files: Path, release: Path) -> bytes:
     def normalized(info: tarfile.TarInfo) -> tarfile.TarInfo:
         info.mode = 0o755 if info.mode & 0o100 else 0o644
-        info.mtime, info.uid, info.gid, info.uname, info.gname = 0, 0, 0, "", ""
+        info.mtime = int(info.mtime)  # the bytecode is valid only for this time
+        info.uid, info.gid, info.uname, info.gname = 0, 0, "", ""
         return info
 
     data = io.BytesIO()
     with tarfile.open(fileobj=data, mode="w") as archive:
-        archive.add(tree, str(release.relative_to("/")), filter=normalized)
+        archive.add(files, str(release.relative_to("/")), filter=normalized)
     return data.getvalue()
 
 

@@ -1,37 +1,59 @@
-"""Collects the licences of the build machine's programs and libraries that go into the image."""
+"""Collects the licences of the programs and libraries that the packages carry."""
 
+import json
 import shutil
 import subprocess
 import sys
-import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 
-_ROOT = Path(__file__).parents[2]
+from .python import CHECKOUT
+
 #: Debian's copyright files refer to the texts in this directory.
 _COMMON = Path("/usr/share/common-licenses")
+#: SQLite is in the public domain, so its package has no licence file.
+_PUBLIC_DOMAIN = "blessing"
 _INTRODUCTION = """\
-These files are copies from the build machine's packages, whose source code its distribution publishes. Each package's
-folder has its licences. Python's are also in lib/python*/LICENSE.txt, and those of Python's libraries in
-site/*.dist-info. AppSwitch's is in `appswitch`.
+Each folder here has the licences of one package, and the list below says which files come from it. conda-forge
+publishes the recipes of its packages, which name their source code. The licences of Python's libraries are in
+lib/python*/site-packages/*.dist-info.
 
 """
 
 
-def write(folder: Path, files: Iterable[Path]) -> None:
-    """Write the licences of these files' packages, and an index. Exits if a file's licence is unknown."""
+def write_for_conda(folder: Path, environment: Path, names: Iterable[str]) -> None:
+    """Write the licences of AppSwitch and of these files of a conda environment, and an index."""
+    (folder / "appswitch").mkdir(parents=True)
+    for name in ("LICENSE", "LICENSE-MIT", "packaging/copyright"):
+        shutil.copy(CHECKOUT / name, folder / "appswitch")
+    packages = [json.loads(path.read_text()) for path in environment.glob("conda-meta/*.json")]
     lines = []
+    for name in sorted(names):
+        [package] = [package for package in packages if name in package["files"]]
+        texts = Path(package["extracted_package_dir"], "info/licenses")
+        if texts.is_dir():
+            shutil.copytree(texts, folder / package["name"], dirs_exist_ok=True)
+        elif package["license"] != _PUBLIC_DOMAIN:
+            sys.exit(f"conda-forge's {package['name']} comes without its licence, so no package is built.")
+        lines.append(f"{name}: {package['name']} {package['version']}, from conda-forge ({package['license']})\n")
+    (folder / "README").write_text(_INTRODUCTION + "".join(lines))
+
+
+def add_for_system(folder: Path, files: Iterable[Path]) -> None:
+    """Add the licences of these libraries of the build machine. Exits if one is unknown."""
+    lines = ["\nThese are from the build machine's distribution, which publishes their source code:\n"]
     for file in sorted(files):
-        package, texts = _debian(file) or _rpm(file) or _own_python(file)
-        (target := folder / package.split()[0]).mkdir(parents=True, exist_ok=True)
+        if not (found := _debian(file) or _rpm(file)):
+            sys.exit(f"The licence of {file} is not found, so the image is not built: build it on Debian.")
+        package, texts = found
+        (target := folder / package.split()[0]).mkdir(exist_ok=True)
         for text in texts:
             shutil.copy(text, target)
-        lines.append(f"{file.name}: {package}\n")
+        lines.append(f"lib/{file.name}: {package}\n")
     if _COMMON.is_dir():
         shutil.copytree(_COMMON, folder / _COMMON.name)
-    (folder / "appswitch").mkdir()
-    shutil.copy(_ROOT / "packaging/copyright", folder / "appswitch")
-    (folder / "README").write_text(_INTRODUCTION + "".join(lines))
+    with (folder / "README").open("a") as index:
+        index.writelines(lines)
 
 
 def _debian(file: Path) -> tuple[str, list[Path]] | None:
@@ -48,14 +70,6 @@ def _rpm(file: Path) -> tuple[str, list[Path]] | None:
     query = ("rpm", "--query", "--file", str(file.resolve()))
     texts = [path for path in map(Path, _output(*query, "--licensefiles")) if path.is_file()]
     return (_output(*query, "--queryformat", "%{NAME} %{VERSION}-%{RELEASE}\n")[0], texts) if texts else None
-
-
-def _own_python(file: Path) -> tuple[str, list[Path]]:
-    """Return the licence of a Python that no package has installed."""
-    text = Path(sysconfig.get_path("stdlib"), "LICENSE.txt")
-    if not (file.name.removeprefix("lib").startswith("python") and text.exists()):
-        sys.exit(f"The licence of {file} is not found, so the image is not built: build it with Debian's Python.")
-    return f"python {sys.version.split()[0]}", [text]
 
 
 def _output(*argv: str) -> list[str]:

@@ -1,5 +1,6 @@
 """Builds the sdist and the wheel, including shell completions, man pages and systemd units."""
 
+import os
 import re
 import shutil
 import subprocess
@@ -10,6 +11,7 @@ from appswitch.cli.commands import completion
 
 from . import manual
 
+CHECKOUT = Path(__file__).parents[2]
 _FOLDERS = ("src", "native", "tools")
 _FILES = ("pyproject.toml", "setup.py", "MANIFEST.in", "README.md", "LICENSE", "LICENSE-MIT")
 _BUILT = shutil.ignore_patterns("__pycache__", "*.so", "*.egg-info", "bin")
@@ -28,7 +30,9 @@ def build(work: Path, out: Path) -> Path:
     for name in _FILES:
         shutil.copy(name, source)
     _write_data(source / "data")
-    run(sys.executable, "-m", "build", "--outdir", out, source)
+    # Python's own command for linking may make the core look for libraries in that Python's folder.
+    linker = f"LDSHARED={os.environ.get('CC') or 'cc'} -shared"
+    run("env", linker, sys.executable, "-m", "build", "--outdir", out, source)
     [wheel] = out.glob("*.whl")
     tag = manylinux_tag(wheel)
     return out / run(sys.executable, "-m", "wheel", "tags", "--remove", f"--platform-tag={tag}", wheel).strip()

@@ -35,13 +35,18 @@ class _Pin:
 
 def _load_private_libraries(standard_modules: Iterable[str]) -> None:
     """Load the libraries of these modules now if Python has its own, as conda's does. They are deleted with it."""
-    if sys.base_prefix == "/usr" or not os.path.exists(f"{sys.base_prefix}/lib/libssl.so"):
+    if not has_private_libraries(Path(os.__file__).parents[1]):
         return
 
     for path in standard_modules:
         if not path.endswith(".py"):
             with suppress(OSError):  # the module cannot be imported either
                 ctypes.CDLL(path)
+
+
+def has_private_libraries(folder: Path) -> bool:
+    """Return whether the folder that contains Python's standard library also has shared libraries for it alone."""
+    return folder.parent != Path("/usr") and any(not path.match("libpython*") for path in folder.glob("lib*.so*"))
 
 
 _pin: _Pin | None = None

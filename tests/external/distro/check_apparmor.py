@@ -10,7 +10,8 @@ from external.distro.machine import DEB_USER, PIPX_USER, USERS, Machine
 SOURCES = Path(__file__).with_name("src") / "apparmor"
 FOLDER = "/opt/apparmor-checks"
 PARSER = "apparmor_parser --skip-cache"
-PYTEST = f"python3 -m pytest -q -p no:cacheprovider {FOLDER}/uses_fixture.py"
+PIPX_PYTHON = "$(pipx environment --value PIPX_LOCAL_VENVS)/appswitch/bin/python"
+PYTEST = f"-m pytest -q -p no:cacheprovider {FOLDER}/uses_fixture.py"
 LABEL = "cat /proc/self/attr/current"
 UNBOUND = 'server:\n interface: 0.0.0.0\n port: 5353\n pidfile: ""\n module-config: iterator\n'
 both_users = pytest.mark.parametrize("user", ["root", PIPX_USER])
@@ -128,7 +129,7 @@ def test_a_denied_signal_is_reported(machine: Machine) -> None:
     denial = f"process {pid} was denied by AppArmor: add `signal (receive) peer=unconfined,` to its profile deaf-sleep"
     assert f"has not exited: SIGTERM to {denial}" in machine("appswitch stop confined --drain 0 --timeout 4s", 1)
     assert f"SIGKILL to {denial}" in machine("cd confined; appswitch app down --timeout 1s", 1)
-    machine(f"{PYTEST} -k deaf", user=DEB_USER)
+    machine(f"{PIPX_PYTHON} {PYTEST} -k deaf", user=PIPX_USER)
 
 
 @pytest.mark.usefixtures("deaf_programs")
@@ -138,19 +139,20 @@ def test_a_sandbox_reports_a_leftover_that_refuses_signals(machine: Machine) -> 
 
 
 @pytest.mark.parametrize("options", ["", "--appswitch"])
-def test_pytest_gets_the_debs_profile_but_python_does_not(machine: Machine, options: str) -> None:
-    machine(f"{PYTEST} -k confined {options}; ! pidof confined-sleep", user=DEB_USER)
-    assert "PermissionError" in machine("python3 -c 'import os; os.unshare(os.CLONE_NEWUSER)'", 1, user=DEB_USER)
+def test_pytest_gets_its_commands_profile_but_python_does_not(machine: Machine, options: str) -> None:
+    machine(f"{PIPX_PYTHON} {PYTEST} -k confined {options}; ! pidof confined-sleep", user=PIPX_USER)
+    unshare = "import os; os.unshare(os.CLONE_NEWUSER)"
+    assert "PermissionError" in machine(f"{PIPX_PYTHON} -c '{unshare}'", 1, user=PIPX_USER)
 
 
 def test_the_recipe_for_a_ci_runner(machine: Machine) -> None:
-    """pip installs the wheel outside a virtual environment, where it hides the deb's package."""
+    """pip installs the wheel outside a virtual environment, where it hides the deb's command."""
     environment = "export PYTHONUSERBASE=~/runner PATH=~/runner/bin:$PATH"
-    pip = "python3 $(echo /opt/packages/pip-*.whl)/pip install --user --break-system-packages --no-index --no-compile"
-    tests = f"{environment}; {PYTEST} -k confined --appswitch"
+    pip = "/opt/python/bin/python3 -m pip install --user --no-index --find-links /opt/packages --no-compile"
+    tests = f"{environment}; /opt/python/bin/python3 {PYTEST} -k confined --appswitch"
     apparmor = f'{environment}; sudo "$(command -v appswitch)" apparmor'
     try:
-        machine(f"{environment}; {pip} --ignore-installed --no-deps /opt/packages/appswitch-*.whl", user=DEB_USER)
+        machine(f"{environment}; {pip} /opt/packages/appswitch-*.whl pytest", user=DEB_USER)
         assert "cannot create a user namespace" in machine(tests, None, user=DEB_USER)
         machine(f"{apparmor} install; {tests}; {apparmor} remove", user=DEB_USER)
     finally:

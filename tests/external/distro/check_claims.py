@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from external.distro.emulator import MACHINE_ADDRESS, WEB_SERVER, dns_log
-from external.distro.machine import DEB_USER, PIPX_USER, Machine
+from external.distro.machine import DEB_PYTHON, DEB_USER, PIPX_USER, Machine
 from external.distro.users import FOLDER, NATIVE, RUN, SANDBOX, SERVE, User, command_for
 from external.programs.pages import ROOT
 from support import needs
@@ -318,7 +318,7 @@ def test_a_user_of_its_own_closes_only_private_sockets(ann: User) -> None:
 
 def test_a_user_cannot_run_programs_without_user_namespaces(ann: User) -> None:
     """The AppArmor profile that allows them belongs to the command, and not to Python."""
-    assert "cannot create a user namespace" in ann(f"{RUN} true; python3 -m appswitch run true", 125)
+    assert "cannot create a user namespace" in ann(f"{RUN} true; {DEB_PYTHON} -m appswitch run true", 125)
 
 
 # The sandbox

@@ -6,7 +6,7 @@ from base64 import b64decode
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from external.distro.machine import DEB_USER, Machine
+from external.distro.machine import DEB_PYTHON, DEB_USER, Machine
 from external.distro.users import FOLDER, User, outcomes_in
 
 GATEWAY_ADDRESS, OUTSIDE_ADDRESS = "10.78.0.1", "10.78.0.5"
@@ -85,7 +85,9 @@ class Cluster:
 
     def admits(self, sender: Host, server: str, *clients: str) -> list[bool]:
         """Return whether each client is admitted if `sender` vouches for it, with all that `c` knows (vouch.py)."""
-        return outcomes_in(sender.root(f"python3 {FOLDER}/vouch.py {self.c.run_dir} {server} {shlex.join(clients)}"))
+        return outcomes_in(
+            sender.root(f"{DEB_PYTHON} {FOLDER}/vouch.py {self.c.run_dir} {server} {shlex.join(clients)}")
+        )
 
     def packets(self) -> list[bytes]:
         """Return all IPv4 packets that `a`, `b` and `c` have exchanged."""

@@ -13,7 +13,7 @@ from support.offline import host_network
 FOLDER = CHECKOUT / "build/distro"
 _HERE = Path(__file__).parent
 SOURCES = _HERE / "src"
-_RELEASE, _PYTHON = "trixie", "3.13"
+_RELEASE = "trixie"
 
 
 def build() -> None:
@@ -27,6 +27,7 @@ def build() -> None:
     with host_network():
         _install_debian()
         _collect_packages()
+        _collect_python()
     command = ["unshare", "--mount", "--net", "--pid", "--kill-child", SOURCES / "write-disk.sh", FOLDER]
     subprocess.run(command, stdin=subprocess.DEVNULL, check=True, umask=0o022)
     stamp.write_text(digest)
@@ -53,10 +54,16 @@ def _install_debian() -> None:
 
 
 def _collect_packages() -> None:
-    """Put the deb, the wheel and all that pipx would download into one folder."""
+    """Put the deb, the wheel and all that pipx and pip would download into one folder."""
     folder = FOLDER / "packages"
     shutil.rmtree(folder, ignore_errors=True)
     download = [sys.executable, "-m", "pip", "download", "-qq", "--dest", folder, "--only-binary=:all:"]
-    download += [f"--python-version={_PYTHON}", "--constraint", CHECKOUT / "requirements-dev.txt"]
-    subprocess.run([*download, package("whl"), "pip"], check=True)
+    download += ["--constraint", CHECKOUT / "requirements-dev.txt"]
+    subprocess.run([*download, package("whl"), "pip", "pytest"], check=True)
     shutil.copy(package("deb"), folder)
+
+
+def _collect_python() -> None:
+    """Get a Python for the users who install the wheel, because Debian's is too old for it."""
+    shutil.rmtree(FOLDER / "python", ignore_errors=True)
+    subprocess.run([CHECKOUT / "tools/python.sh", FOLDER / "python", "/opt/python"], check=True, umask=0o022)

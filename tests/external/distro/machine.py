@@ -8,6 +8,7 @@ from support.program import wait_until
 
 #: Both ordinary users may use sudo. The first has the deb's command, and the second has installed the wheel by pipx.
 DEB_USER, PIPX_USER = "ann", "bob"
+DEB_PYTHON = "/usr/libexec/appswitch/bin/python3"
 USERS = ("root", DEB_USER, PIPX_USER)
 #: If this variable is set, it has the folder of a machine that is already running.
 RUNNING = "DISTRO_MACHINE"

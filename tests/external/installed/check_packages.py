@@ -1,26 +1,44 @@
 """The packages in dist/: `make test-packages`."""
 
 import json
+import re
+import shlex
+import shutil
 import subprocess
 import tarfile
 import zipfile
+from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
+from packages import tree
 from packages.python import manylinux_tag
+from packages.system import VERSION
 
 from appswitch import __version__
 from appswitch.cli.main import COMMANDS
-from external.installed import systems
-from external.installed.systems import CHECKOUT, INSTALL, System, package
+from appswitch.release import PREVIOUS_VERSION
+from external.installed import previous, systems
+from external.installed.systems import CHECKOUT, INSTALL, SOURCES, System, package
+from external.programs import pages
 from support.offline import host_network
 
 SETTINGS = "/etc/appswitch/appswitch.toml"
 WEB = "appswitch run --name web -- python3 -m http.server 80 >/dev/null 2>&1 &"
+AS_NOBODY = "setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/srv/own APPSWITCH_RUN_DIR=/srv/own/switch"
 NEXT_DEB = f"""
 dpkg-deb -R /mnt/*.deb /next
-sed -i 's/{__version__}/99.0/' /next/DEBIAN/control /next/usr/lib/python3/dist-packages/appswitch/__init__.py
+sed -i 's/{VERSION}/99.0/' /next/DEBIAN/control
+sed -i 's/{__version__}/99.0/' /next{tree.PREFIX / tree.SITE}/appswitch/__init__.py
 dpkg-deb -Znone -b /next /next.deb
 """
+
+
+@pytest.fixture(scope="module")
+def without_python() -> Iterator[System]:
+    with systems.running(systems.bare("bookworm")) as system:
+        system(f"{INSTALL} /mnt/*.deb busybox curl; test ! -e /usr/bin/python3")
+        yield system
 
 
 def listing(kind: str) -> str:
@@ -75,6 +93,21 @@ def test_the_licence_of_the_epoll_reader_is_named() -> None:
     assert "licenses/LICENSE-MIT" in listing("whl")
 
 
+def test_the_licences_of_what_is_bundled_are_included(without_python: System) -> None:
+    index = without_python(f"cat {tree.PREFIX}/licences/README")
+    origins = dict(re.findall(r"(?m)^((?:bin|lib)/\S+): (\S+) ", index))
+    assert set(origins) == {tree.PYTHON, *without_python(f"cd {tree.PREFIX}; echo lib/*.so*").split()}
+    for name in set(origins.values()) - {"libsqlite"}:  # which is in the public domain
+        assert without_python(f"cat {tree.PREFIX}/licences/{name}/*")
+
+
+def test_a_development_version_sorts_before_its_release() -> None:
+    version = subprocess.check_output(["dpkg-deb", "-f", package("deb"), "Version"], text=True).strip()
+    order = "lt" if ".dev" in __version__ else "ge"
+    subprocess.run(["dpkg", "--compare-versions", version, order, f"{__version__.partition('.dev')[0]}-1"], check=True)
+    assert package("rpm").name.startswith(f"appswitch-{version}.")
+
+
 def test_the_wheel_has_the_tag_that_auditwheel_confirms() -> None:
     assert package("whl").name.endswith(f"-{manylinux_tag(package('whl'))}.whl")
 
@@ -92,8 +125,7 @@ def check_libraries(system: System) -> None:
 
 def check_sandbox(system: System) -> None:
     """The launcher starts Python without site packages for it, so the script must find AppSwitch by itself."""
-    user = "setpriv --reuid 65534 --regid 65534 --clear-groups env HOME=/srv/own APPSWITCH_RUN_DIR=/srv/own/switch"
-    user += " appswitch"
+    user = f"{AS_NOBODY} appswitch"
     system(f"install -d -o 65534 /srv/own /srv/own/project; {user} up")
     system(f"cd /srv/own/project; {user} run --sandbox -- test ! -e /var/lib/dpkg")
     assert json.loads(system(f"{user} status -o json"))["launched"] == 1
@@ -103,11 +135,12 @@ def check_sandbox(system: System) -> None:
 @pytest.mark.parametrize("release", systems.RELEASES)
 def test_the_lifecycle_of_the_deb_on_a_bare_system(release: str) -> None:
     with systems.running(systems.bare(release)) as system:
-        system(f"test ! -e /usr/bin/python3; {INSTALL} /mnt/*.deb")
+        system(f"{INSTALL} /mnt/*.deb curl python3")
         assert "no switch is up" in system("appswitch status", 1)
         assert system("tail -qn +2 /proc/net/{tcp,udp}{,6}") == ""
         assert system("dpkg --verify appswitch") == ""
         system(f"for name in {' '.join(COMMANDS)}; do appswitch $name -h >/dev/null; done; appswitch doctor")
+        follow_first_example(system)
         system(f"echo 'workers = 1' >>{SETTINGS}; appswitch up --node-interface lo; {WEB}")
         assert status(system)["core"]["compiled"]
         assert status(system)["epoll_reader"] == {"in_use": True, "reason": None}
@@ -124,6 +157,71 @@ def test_the_lifecycle_of_the_deb_on_a_bare_system(release: str) -> None:
         assert system(leftovers) == "/run/appswitch.standby"  # for as long as programs run
         system(f"kill {pids}")
         system.until(f"{leftovers} | wc -l", "0")
+
+
+def follow_first_example(system: System, prefix: str = "", server: str = "python3 -m http.server 80") -> None:
+    lines = list(pages.commands((CHECKOUT / "README.md").read_text()))[:3]
+    script = "\n".join([*lines, "wait; appswitch down"]).replace("python3 -m http.server 80", server)
+    system("install -d -o 65534 /srv/own; echo the page of web >/srv/own/index.html")
+    assert "the page of web" in system(f"cd /srv/own; {prefix} bash -ec {shlex.quote(script)}")
+    system("rm -r /srv/own")
+
+
+@pytest.mark.parametrize("prefix", ["", AS_NOBODY], ids=["root", "user"])
+def test_the_first_example_needs_no_python(without_python: System, prefix: str) -> None:
+    follow_first_example(without_python, prefix, server="busybox httpd -f")
+
+
+def test_a_sandbox_and_the_container_runtime_need_no_python(without_python: System) -> None:
+    check_sandbox(without_python)
+    without_python("appswitch container install docker --config /tmp/daemon.json --dir /srv/runtime --runc echo")
+    assert without_python("/srv/runtime/appswitch-runc --version")
+
+
+def test_commands_find_their_bytecode(without_python: System) -> None:
+    imports = without_python(f"{tree.PREFIX / tree.PYTHON} -IBv /usr/bin/appswitch version")
+    loaded = re.findall(r"# code object from '?([^'\n]+)", imports)
+    assert {Path(path).suffix for path in loaded} == {".pyc"}
+
+
+def test_only_root_can_create_what_openssl_reads(without_python: System) -> None:
+    """Python has one OpenSSL, and the library `cryptography` another. Certificates are below OPENSSLDIR."""
+    search = f"""grep -rhoaE '(OPENSSL|MODULES|ENGINES)DIR: "[^"]*"' {tree.PREFIX}"""
+    folders = set(re.findall(r'"(.*)"', without_python(search)))
+    assert f"{tree.PREFIX}/ssl" in folders
+    for folder in map(Path, folders):
+        assert folder.is_absolute()
+        for path in (without_python.path(str(name)) for name in (folder, *folder.parents)):
+            assert not path.exists() or (path.stat().st_uid, path.stat().st_mode & 0o022) == (0, 0), path
+
+
+def test_the_installed_tree_refers_to_nothing_of_the_build(without_python: System) -> None:
+    assert tree.problems(without_python.path(str(tree.PREFIX)), [Path("/as-packages-"), CHECKOUT / "src"]) == []
+
+
+def test_the_kubernetes_client_verifies_its_server(without_python: System) -> None:
+    without_python.write("/call_api.py", (SOURCES / "call_api.py").read_text())
+    trusted, untrusted = without_python(f"cd /tmp; {tree.PREFIX / tree.PYTHON} -I /call_api.py").splitlines()
+    assert trusted == "answered"
+    assert "CERTIFICATE_VERIFY_FAILED" in untrusted
+
+
+def test_the_deb_upgrades_a_running_switch_of_the_previous_one() -> None:
+    old = previous.deb()
+    needed = systems.dependencies(old)
+    with systems.running(systems.provisioned("bookworm", "previous", f"curl {needed}")) as system:
+        shutil.copy(old, system.path("/previous.deb"))
+        system(f"dpkg -i /previous.deb; appswitch up --node-interface lo --workers 1; {WEB}")
+        assert status(system)["version"] == PREVIOUS_VERSION
+        with systems.unnoticed(system):
+            assert "Downgrading" not in system("dpkg -i /mnt/*.deb").title()
+            system(f"dpkg --purge {' '.join(name for name in needed.split() if name.startswith('python3-'))}")
+            after = status(system)
+        assert (after["version"], after["core"]["compiled"]) == (__version__, True)
+        interpreters = {system(f"readlink /proc/{row['pid']}/exe") for row in after["processes"]}
+        assert interpreters == {str(tree.PREFIX / tree.PYTHON)}
+        system("appswitch run -- curl -fs http://web/")
+        assert system("find /usr/lib/python3 -path '*appswitch*'") == ""
 
 
 def test_the_deb_loads_the_apparmor_profile_only_where_it_is_needed() -> None:
@@ -143,8 +241,9 @@ def test_the_lifecycle_of_the_rpm() -> None:
     """On Debian, whose packages rpm does not know: so it cannot check what the rpm requires."""
     with systems.running(systems.provisioned("bookworm")) as system:
         assert "digests OK" in system("rpm --checksig /mnt/*.rpm")
-        assert "python3dist(lmdb) >= " in system("rpm --install /mnt/*.rpm", 1)
-        system("dpkg --purge python3-xstatic-dagre; rpm --install --nodeps /mnt/*.rpm; rpm --verify --nodeps appswitch")
+        assert "glibc >= 2." in system("rpm --install /mnt/*.rpm", 1)
+        assert "python" not in system("rpm --query --package --requires /mnt/*.rpm")
+        system("rpm --install --nodeps /mnt/*.rpm; rpm --verify --nodeps appswitch")
         assert "no switch is up" in system("appswitch status", 1)
         system(f"echo 'workers = 1' >>{SETTINGS}; appswitch run true; {WEB}")
         with systems.unnoticed(system):

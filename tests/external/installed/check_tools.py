@@ -21,10 +21,10 @@ import pytest
 from appswitch import __version__
 from external.installed.systems import CHECKOUT, package
 from external.programs.pages import follow, readme_without_git, readme_worktrees
-from support.command import python_for_programs
+from support.command import python_for_everybody
 from support.hosts import Host
 from support.modes import MODES, ORDINARY, Person
-from support.needs import RELEASES, need
+from support.needs import RELEASED_COMMIT, need
 from support.offline import host_network
 from support.switch import PATH, Switch
 
@@ -55,7 +55,7 @@ class Home:
     def __init__(self, public: Path, tool: str) -> None:
         self.tool, self._tool_venv = tool, public / tool
         if not self._tool_venv.exists():
-            subprocess.run([python_for_programs(), "-m", "venv", "--without-pip", self._tool_venv], check=True)
+            subprocess.run([python_for_everybody(), "-m", "venv", "--without-pip", self._tool_venv], check=True)
             pip = [sys.executable, "-m", "pip", "--python", self._tool_venv / "bin/python"]
             with host_network():
                 subprocess.run([*pip, "install", "--quiet", tool], check=True)
@@ -187,7 +187,7 @@ def test_the_last_release_is_upgraded_in_the_same_clone(tool: str, public: Path)
     """The earlier build has left its files in the clone."""
     home = Home(public, tool)
     home.clone()
-    home(f"git -C source checkout -q {RELEASES[max(RELEASES)]}")
+    home(f"git -C source checkout -q {RELEASED_COMMIT}")
     home.install(".")
     with closing(Switch(MODES[1], lambda _: home.command)) as switch:
         switch.up()

@@ -23,6 +23,8 @@ INSTALL = "apt-get install -qy --no-install-recommends -o Dpkg::Options::=--forc
 _MASKED = ("timers.target", "systemd-binfmt.service", "systemd-sysctl.service")
 #: The command that boots a provisioned system, without its services.
 SYSTEMD = ("/lib/systemd/systemd", "--unit=basic.target", *(f"systemd.mask={name}" for name in _MASKED))
+#: The programs that tests install on a bare system.
+_PROGRAMS = "busybox curl python3"
 _MORE = "systemd dbus libpam-systemd nginx-light postgresql curl rpm iproute2 nftables wireguard-tools wireguard-go"
 _ENVIRONMENT = {"PATH": PATH, "LANG": "C.UTF-8", "HOME": "/root", "DEBIAN_FRONTEND": "noninteractive"}
 
@@ -83,8 +85,8 @@ def running(root: Path, *init: str, keep: bool = False, changes: Path | None = N
                     os.rmdir(folder)
 
 
-def _needed() -> str:
-    depends = subprocess.check_output(["dpkg-deb", "-f", package("deb"), "Depends"], text=True)
+def dependencies(deb: Path) -> str:
+    depends = subprocess.check_output(["dpkg-deb", "-f", deb, "Depends"], text=True)
     return " ".join(one.split()[0] for one in depends.split(","))
 
 
@@ -114,8 +116,8 @@ def _locked(root: Path) -> Iterator[None]:
 
 
 def bare(release: str) -> Path:
-    """As debootstrap makes it. What the deb depends on is downloaded, not installed. It is kept for the next run."""
-    root, packages = CHECKOUT / "build/roots" / release, _needed()
+    """As debootstrap makes it. What the deb and the tests need is only downloaded. It is kept for the next run."""
+    root, packages = CHECKOUT / "build/roots" / release, f"{_PROGRAMS} {dependencies(package('deb'))}"
     note = root / "downloaded"
     with _locked(root):
         bootstrap(root, release)
@@ -126,8 +128,8 @@ def bare(release: str) -> Path:
 
 
 def provisioned(release: str, name: str = "more", services: str = _MORE) -> Path:
-    """With systemd, services, and what the deb depends on. It is kept for the next run."""
-    root, packages = CHECKOUT / f"build/roots/{release}-{name}", f"{services} {_needed()}"
+    """With systemd, services, a Python for programs, and what the deb depends on. It is kept for the next run."""
+    root, packages = CHECKOUT / f"build/roots/{release}-{name}", f"{services} python3 {dependencies(package('deb'))}"
     note = root / "made"
     with _locked(root):
         if not note.exists() or note.read_text() != packages:

@@ -30,4 +30,6 @@ for user in ann bob; do
 done
 
 dpkg --install /opt/packages/*.deb
-runuser --login bob --command 'PIP_NO_INDEX=1 PIP_FIND_LINKS=/opt/packages pipx install /opt/packages/appswitch-*.whl'
+/opt/python/bin/python3 -m compileall -q -x /test/ /opt/python/lib
+runuser --login bob --command 'export PIP_NO_INDEX=1 PIP_FIND_LINKS=/opt/packages
+  pipx install --python /opt/python/bin/python3 /opt/packages/appswitch-*.whl && pipx inject appswitch pytest'

@@ -1,7 +1,7 @@
 #!/bin/bash
 # write-disk.sh FOLDER: write the disk, kernel, initramfs and SSH key of the machine there. Run it in a mount namespace.
 #
-# FOLDER/root is a Debian system, which stays unchanged. FOLDER/packages has the deb and the wheels.
+# FOLDER/root is a Debian system, which stays unchanged. FOLDER/packages has the deb and the wheels, and FOLDER/python their interpreter.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 sources=$(dirname "$(realpath "$0")")
@@ -15,6 +15,7 @@ mount -t overlay -o lowerdir=root,upperdir=scratch/upper,workdir=scratch/work ov
 
 tar -C "$sources/../files" -c --owner=0 --group=0 --mode=u=rwX,go=rX . | tar -C $system -x
 cp -r --no-preserve=mode packages $system/opt
+cp -a python $system/opt
 ssh-keygen -q -t ed25519 -N '' -C '' -f key
 cp key.pub $system/etc/ssh/test_keys
 
