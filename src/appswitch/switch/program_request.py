@@ -121,7 +121,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
     converted: dict[str, Any] = {
         "health": health.check_of(spec),
         "wait_for": tuple(map(_wait_for, spec.wait_for)),
-        "health_cut": spec.health_cut if ProgramSpec.health_cut in spec.given else None,
+        "health_cut": None if spec.health_cut == ProgramSpec.health_cut.default else spec.health_cut,
         "expose": () if at else tuple(dict.fromkeys(map(exposure.parse, spec.expose))),
         "publish": _gateway_ports(spec.expose) if at else (),
         "at": at,

@@ -1,9 +1,9 @@
-"""The command-line option parser. The commands use it, and so does the switch on behalf of the compiled launcher.
+"""Declares options, and holds their values. `argument_parser` reads those from a command line.
 
 It is small and avoids named tuples, because every `appswitch run` waits for its import.
 """
 
-lazy from collections.abc import Callable, Iterable, Sequence
+lazy from collections.abc import Sequence
 
 lazy from appswitch.text import duration
 
@@ -13,16 +13,17 @@ class UsageError(Exception):
 
 
 class UnknownOption(UsageError):
-    def __init__(self, name: str) -> None:
-        super().__init__(f"unknown option {name}")
-        self.name = name
+    def __init__(self, word: str) -> None:
+        self.name = word.partition("=")[0] if word.startswith("--") else word
+        super().__init__(f"unknown option {self.name}")
 
 
 class Option:
     """An option's definition.
 
     Without a `metavar` it is a flag that takes no value. `choices` restricts its values. With `many` it may be
-    repeated. With `optional` its value may be omitted, and can only be given after an equals sign.
+    repeated. With `optional` its value may be omitted. The next word then is that value only if it is one of the
+    `choices`, or if the option is `detachable`, the word is no path, and only options stand between it and `--`.
     """
 
     def __init__(
@@ -34,9 +35,10 @@ class Option:
         many: bool = False,
         short: str = "",
         optional: bool = False,
+        detachable: bool = False,
     ) -> None:
         self.name, self.metavar, self.help, self.choices = name, metavar, help, choices
-        self.many, self.short, self.optional = many, short, optional
+        self.many, self.short, self.optional, self.detachable = many, short, optional, detachable
 
 
 class Values:
@@ -80,65 +82,6 @@ class Values:
 
 RUN_DIR = Option("--run-dir", "DIR", "directory of the switch (default: $APPSWITCH_RUN_DIR, else your own switch's)")
 HELP = Option("--help", "", "show a summary (-h), or the full help (--help)", short="-h")
-
-
-def parse(
-    options: Iterable[Option],
-    argv: Sequence[str],
-    *,
-    mixed: bool = False,
-    starts_command: Callable[[list[str]], bool] = lambda words: False,
-) -> Values | None:
-    """Parse `argv`. Return None if help was requested. Raises UsageError.
-
-    Options end at `--` or at the first positional argument. With `mixed`, they may follow positional arguments, until
-    `starts_command` returns true for the positional arguments so far.
-    """
-    known = {name: option for option in options for name in (option.name, option.short) if name}
-    by_option: dict[str, list[str]] = {}
-    rest, args = list(argv), []
-    words_after_dashes = 0
-    while rest:
-        if not rest[0].startswith("-") or rest[0] == "-":
-            if not mixed:
-                break
-            args.append(rest.pop(0))
-            if starts_command(args):
-                break
-            continue
-        arg = rest.pop(0)
-        if arg == "--":
-            words_after_dashes = len(rest)
-            break
-        if arg.startswith("--"):
-            name, equals, value = arg.partition("=")
-        elif arg[:2] in known and known[arg[:2]].metavar:  # -ojson
-            name, equals, value = arg[:2], arg[2:], arg[2:]
-        else:
-            name, equals, value = arg, "", ""
-        if (definition := known.get(name)) is None:
-            raise UnknownOption(name)
-        if definition is HELP:
-            return None
-        if definition.optional:
-            if equals and not value:
-                raise UsageError(f"{name}= needs a value: {name}={definition.metavar}")
-        elif definition.metavar:
-            if not equals:
-                if not rest or rest[0] == "--":
-                    raise UsageError(f"{name} needs a value: {name} {definition.metavar}")
-                value = rest.pop(0)
-            if definition.choices:
-                given, value = value, value.strip().lower()
-                if value not in definition.choices:
-                    raise UsageError(f"{name} takes {either(definition.choices)}, not {given!r}")
-        elif equals:
-            raise UsageError(f"{name} takes no value")
-        if definition.name in by_option and not definition.many:
-            raise UsageError(f"{name} was given twice")
-        by_option.setdefault(definition.name, []).append(value)
-    args += rest
-    return Values(by_option, args, words_after_dashes)
 
 
 def either(choices: Sequence[str]) -> str:

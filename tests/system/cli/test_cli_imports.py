@@ -15,6 +15,7 @@ from support import modes
 PROGRAM = Path(__file__).with_name("src") / "loaded_modules.py"
 #: All other packages belong to the switch.
 CLIENT_PACKAGES = {"__main__", "cli", "control", "installation", "launch", "linux", "model", "text"}
+CLIENT_PACKAGES |= {"previous_release", "release"}
 
 
 def loaded_by(*lines, run_dir, stdout=subprocess.DEVNULL):

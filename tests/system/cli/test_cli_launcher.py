@@ -109,6 +109,19 @@ def test_programs_see_the_same(switch: Switch, python: str) -> None:
         assert not re.search("as0@.* state (?!UP)", output)  # a TUN device has no such state
 
 
+@one_mode
+def test_both_paths_tell_an_optional_value_from_the_program(switch: Switch) -> None:
+    for line, launched, output in (
+        ("--trap-epoll never --health-cut never -- echo a", True, "a\n"),
+        ("--trap-epoll echo never -- a", True, "never -- a\n"),
+        ("--hostname web1 -- hostname", False, "web1\n"),
+        ("--name web2 --hostname hostname", False, "web2\n"),
+    ):
+        assert same_on_both_paths(switch, line.split(), launched=launched) == (0, output, "")
+    code, _, errors = same_on_both_paths(switch, ["--trace", "calls.log", "--", "true"], launched=False)
+    assert (code, "write --trace=calls.log" in errors) == (127, True)
+
+
 @pytest.mark.extended
 @one_mode
 def test_users_see_the_same_messages_and_exit_codes(switch: Switch) -> None:

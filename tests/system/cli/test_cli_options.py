@@ -26,6 +26,41 @@ def test_options_end_at_two_dashes() -> None:
     assert values.args == ["--name", "--"]
 
 
+@pytest.mark.parametrize("value", ["-x", "--tag", "--trace", "-h", "-1", "a=b"])
+def test_a_value_may_look_like_an_option(value: str) -> None:
+    for argv in (["--name", value, "x"], [f"--name={value}", "x"]):
+        values = read(RUN, argv)
+        assert (values.given(), values.one("--name"), values.args) == (["--name"], value, ["x"])
+
+
+@pytest.mark.parametrize(
+    ("line", "value", "program"),
+    [
+        ("--hostname web1 -- true", "web1", "true"),
+        ("--hostname web1 --name web --trap-epoll never -- true", "web1", "true"),
+        ("--hostname=web1 ./server", "web1", "./server"),
+        ("--hostname ./server", "", "./server"),
+        ("--hostname ./server -- -x", "", "./server -- -x"),
+        ("--hostname nginx", "", "nginx"),
+        ("--hostname server --name a", "", "server --name a"),
+        ("--hostname npm test -- --watch", "", "npm test -- --watch"),
+        ("--hostname cargo --offline -- x", "", "cargo --offline -- x"),
+        ("--hostname --name web server -- x", "", "server -- x"),
+        ("--hostname -- web1 -- x", "", "web1 -- x"),
+        ("--trap-epoll never -- true", "never", "true"),
+        ("--trap-epoll never --name web nginx --trace", "never", "nginx --trace"),
+        ("--trap-epoll nginx -- x", "", "nginx -- x"),
+        ("--trap-epoll true", "", "true"),
+        ("--trace ./server", "", "./server"),
+        ("--trace server -- -x", "", "server -- -x"),
+        ("--trace=calls.log server", "calls.log", "server"),
+    ],
+)
+def test_an_optional_value_is_told_from_the_program(line: str, value: str, program: str) -> None:
+    values = read(RUN, line.split())
+    assert (values.one(values.given()[0]), values.args) == (value, program.split())
+
+
 def test_an_empty_value_is_a_value() -> None:
     values = read(RUN, ["--name=", "x"])
     assert values is not None
@@ -37,7 +72,15 @@ def test_an_empty_value_is_a_value() -> None:
     [
         (["--nmae", "web"], "unknown option --nmae"),
         (["-x"], "unknown option -x"),
+        (["--nam", "web"], "unknown option --nam "),
+        (["--nmae=a b", "x"], "unknown option --nmae "),
+        (["-5"], "unknown option -5"),
+        (["-hostname", "x"], "unknown option -hostname"),
+        (["-p80:80", "x"], "use --expose"),
         (["--name"], "--name needs a value"),
+        (["--name", "--", "x"], "--name needs a value"),
+        (["--trace=", "x"], "--trace= needs a value"),
+        (["--sandbox=yes", "x"], "--sandbox takes no value"),
         (["--name", "a", "--name", "b"], "given twice"),
         (["--transport", "pigeon"], "auto, tcp, unix or no-unix"),
     ],

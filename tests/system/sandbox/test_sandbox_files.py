@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.features.sandbox.launch.enter import Sandbox
 from appswitch.model.sandbox import environment
-from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
+from appswitch.model.sandbox.request import SandboxError, SandboxRequest
 from appswitch.text import command_line
 from support import modes
 from support.launcher import launcher_of, with_compiled_parts, without_python
@@ -273,6 +273,6 @@ def test_the_launcher_can_leave_a_sandbox_to_python_after_starting_its_builder(l
 
 def test_a_switch_that_ends_during_the_start_is_named(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    request = SandboxRequest(command_line.parse(NEEDED_OPTIONS, ["--"]))
+    request = SandboxRequest(command_line.Values({}, []))
     with pytest.raises(SandboxError, match=f"the switch in {tmp_path}/run ended while the sandbox was starting"):
         Sandbox(request, {b"HOME": b"/home/elsewhere"}, "", f"{tmp_path}/run", [])

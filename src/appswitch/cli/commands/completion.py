@@ -98,6 +98,8 @@ def _find_candidates(command: Command, before: Sequence[str], last: str) -> tupl
                 if not rest:
                     return _for_option(option), values
                 value = rest.pop(0)
+            elif rest and rest[0] in option.choices and not equals:
+                value = rest.pop(0)
             values.put(option.name, value)
     name, equals, _ = last.partition("=")
     if equals and name in options and not options_ended:

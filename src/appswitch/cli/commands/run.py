@@ -120,7 +120,7 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
                 runner.start(environment)
             execution.exec_program(path, argv, environment)
     except execution.NotFound as error:
-        return print_stderr(f"{error}{missing_program_hint(argv)}", execution.EXIT_NOT_FOUND)
+        return print_stderr(f"{error}{missing_program_hint(values, COMMAND.options)}", execution.EXIT_NOT_FOUND)
     except execution.NotExecutable as error:
         return print_stderr(str(error), execution.EXIT_NOT_EXECUTABLE)
     except (confine.LaunchError, sandbox_request.SandboxError) as error:
@@ -425,7 +425,7 @@ Without --name and --ip the program is only a client, and gets a link-local addr
 A TIME is a number of seconds, or has units: 500ms, 90s, 1m30s, 2h, 1d.
 
 --hostname: by default the program keeps the host's hostname, because many programs name their data by it. Inside
-the program, that name resolves to the program's own address.
+the program, that name resolves to the program's own address. `--hostname NAME` without `=` needs `--` before CMD.
 
 --wait-for: connect() returns when the service is up, even on a non-blocking socket. After the timeout it fails with
 ECONNREFUSED, or with EHOSTUNREACH if the name is unknown. These names resolve before they exist. With
@@ -470,7 +470,7 @@ in the whole program (always), or in processes with such a handler for children 
 failure (auto). Debuggers cannot attach from outside to a traced process.
 
 --trap-epoll is for a server with thousands of clients that adds a socket to its epoll before it connects it, under a
-switch without the epoll reader. It implies --restart-calls always. Turn it off with --trap-epoll=never.
+switch without the epoll reader. It implies --restart-calls always. Turn it off with --trap-epoll never.
 
 --allow-renames is for programs that confine their own files with Landlock, as coding agents do. Without it, moving or
 linking a file to another folder fails there with EXDEV. With it, nothing in the program can mount, as bubblewrap does.
@@ -479,7 +479,8 @@ linking a file to another folder fails there with EXDEV. With it, nothing in the
 kernel can a ring also connect, accept and send. Without the option, most programs fall back to other calls.
 
 --trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
-microseconds that the switch took. If the reader is too slow, lines are dropped and counted.
+microseconds that the switch took. If the reader is too slow, lines are dropped and counted. A file's name must
+follow `=`, as in --trace=calls.log.
 
 --user sets that user's groups, HOME, SHELL, USER and LOGNAME as su does, and unsets XDG_RUNTIME_DIR. The name and
 address then belong to that user, who needs no access to the switch.

@@ -7,7 +7,7 @@ from collections.abc import Collection, Sequence
 
 from appswitch.cli.commands import load
 from appswitch.cli.parsing import options
-from appswitch.cli.parsing.options import Command, UsageError
+from appswitch.cli.parsing.options import Command, Option, UsageError, Values
 
 #: Maps command names from other tools to their equivalents here.
 _SYNONYMS = {
@@ -55,8 +55,9 @@ def usage_message(command: Command, argv: Sequence[str], error: UsageError) -> s
     return f"{error}; {help_pointer}"
 
 
-def missing_program_hint(argv: Sequence[str]) -> str:
+def missing_program_hint(values: Values, declared: Sequence[Option]) -> str:
     """Return ": ADVICE" if the program of `run` was not found because of a common mistake, or else ""."""
+    argv = values.args
     program = argv[0]
     words = program.split()
     variable, equals, _ = program.partition("=")
@@ -70,6 +71,10 @@ def missing_program_hint(argv: Sequence[str]) -> str:
         and (is_assignment or "/" not in words[0] or shutil.which(words[0]))
     ):
         return ": leave out the quotes around the command, or use `-- sh -c '…'` if it needs a shell"
+    last_option = values.given()[-1:] if not values.words_after_dashes else []
+    for option in declared:
+        if option.optional and [option.name] == last_option and not values.one(option.name) and len(argv) > 1:
+            return f": if that is the value of {option.name}, write {option.name}={shlex.quote(program)}"
     return ": options go before the program" if "--" in argv and "/" not in program else ""
 
 

@@ -1,4 +1,4 @@
-"""Defines `Command`, the description of a command, and parses its arguments with `text.command_line`.
+"""Defines `Command`, the description of a command, and parses its arguments with `text.argument_parser`.
 
 The module is small and avoids named tuples, because `appswitch run` waits for its import.
 """
@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from appswitch.text.command_line import HELP as HELP
 from appswitch.text.command_line import RUN_DIR as RUN_DIR
 from appswitch.text.command_line import Option as Option
-from appswitch.text.command_line import UnknownOption, parse
+from appswitch.text.command_line import UnknownOption
 from appswitch.text.command_line import UsageError as UsageError
 from appswitch.text.command_line import Values as Values
 from appswitch.text.command_line import either as either
+lazy from appswitch.text.argument_parser import Parser
 lazy from appswitch.text.similar import similar_names
 
 #: The prefix of AppSwitch's environment variables.
@@ -70,7 +71,7 @@ class Command:
     def help_topic(self, argv: Sequence[str]) -> Command:
         """Return the command or subcommand whose help explains these arguments."""
         try:
-            values = parse(all_options(self.accepted_options), argv)  # stops at the first positional argument
+            values = Parser(all_options(self.accepted_options)).parse(argv)  # stops at the first positional argument
         except UsageError:
             return self
         return self.subcommands.get(values.args[0], self) if values and values.args else self
@@ -87,9 +88,13 @@ def all_options(declared: Sequence[Option]) -> tuple[Option, ...]:
 
 def read(command: Command, argv: Sequence[str]) -> Values | None:
     """Parse a command's arguments. Return None if help was requested. Raises UsageError if they are invalid."""
+    if not argv:
+        return Values({}, [])
     options = all_options(command.accepted_options)
+    named = {word.partition("=")[0] for word in argv}
+    parser = Parser(option for option in options if option.short or option.name in named)  # each option takes time
     try:
-        values = parse(options, argv, mixed=command.mixed, starts_command=command.starts_command)
+        values = parser.parse(argv, mixed=command.mixed, starts_command=command.starts_command)
     except UnknownOption as error:
         if hint := command.option_hints.get(error.name) or command.option_hints.get(error.name[:2]):  # as in -p80:80
             raise UsageError(f"{error}: {hint}") from None

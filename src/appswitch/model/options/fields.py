@@ -163,12 +163,12 @@ class Duration(Field[float]):
         self.default, self.limits = default, limits
 
     def parse(self, given: object) -> float:
-
+        if self.default == NEVER and str(given).strip().lower() == "never":
+            return NEVER
         return duration.parse(str(given), *self.limits)
 
     def encode(self, given: object) -> object:
-
         try:
-            return duration.decimal(self.parse(given))
+            return None if (seconds := self.parse(given)) == NEVER else duration.decimal(seconds)
         except ValueError:
             return given  # the switch reports it

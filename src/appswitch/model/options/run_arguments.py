@@ -11,8 +11,9 @@ _MAX_COMMAND_LENGTH = 4096
 
 
 def _option(field: Field[Any]) -> Option:
-    many, optional = isinstance(field, Repeated), field is ProgramSpec.hostname or isinstance(field, When)
-    return Option(field.flag, field.metavar, field.help, field.choices, many, optional=optional)
+    many, detachable = isinstance(field, Repeated), field is ProgramSpec.hostname
+    optional = detachable or isinstance(field, When)
+    return Option(field.flag, field.metavar, field.help, field.choices, many, optional=optional, detachable=detachable)
 
 
 #: The options of `run` that describe the program.

@@ -71,12 +71,17 @@ class SandboxRequest:
 
 
 def arguments(values: Values) -> list[str]:
-    """Return the arguments of `run` that a `SandboxRequest` needs, in a form that `NEEDED_OPTIONS` parses."""
-    return [
-        f"{option.name}={value}" if option.metavar else option.name
-        for option in NEEDED_OPTIONS
-        for value in values.all(option.name)
-    ]
+    """Return the arguments of `run` that a `SandboxRequest` needs, each as OPTION=VALUE."""
+    return [f"{option.name}={value}" for option in NEEDED_OPTIONS for value in values.all(option.name)]
+
+
+def values_of(words: list[str]) -> Values:
+    """Return the values that `arguments` has turned into these words."""
+    values = Values({}, [])
+    for word in words:
+        name, _, value = word.partition("=")
+        values.put(name, value)
+    return values
 
 
 def check(values: Values, uid: int) -> None:

@@ -15,8 +15,8 @@ from appswitch.launch import accounts
 from appswitch.launch.execution import EXIT_FAILURE
 from appswitch.linux import libc
 from appswitch.linux.process import inherited
-from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
-from appswitch.text import command_line, diagnostics
+from appswitch.model.sandbox.request import SandboxError, SandboxRequest, values_of
+from appswitch.text import diagnostics
 lazy from appswitch.launch import host_files
 
 _CLONE_NEWNS = 0x00020000
@@ -32,8 +32,7 @@ def main(arguments: list[str]) -> int:
     try:
         if not os.read(channel, 1):
             return 0  # the launcher leaves the start to Python
-        values = command_line.parse(NEEDED_OPTIONS, arguments[6:])
-        assert values is not None
+        values = values_of(arguments[6:-1])
         sandbox = Sandbox(SandboxRequest(values), inherited.environment(), program, run_dir, fds)
         sandbox.start_monitor(os.getppid())
         account_lines = accounts.missing_lines(*accounts.own_ids(), is_sandbox=True)
@@ -46,7 +45,7 @@ def main(arguments: list[str]) -> int:
             reply.write(b"".join(b"%b=%b\0" % variable for variable in sandbox.environment.items()) + b"\0")
     except ConnectionError, ProcessLookupError:
         return EXIT_FAILURE  # the launcher has exited, and has said why
-    except (SandboxError, command_line.UsageError, OSError) as error:
+    except (SandboxError, OSError) as error:
         return _fail(str(error))
     return 0
 

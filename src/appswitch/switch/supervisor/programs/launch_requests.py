@@ -22,12 +22,13 @@ from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.programs.programs import Programs
-from appswitch.text import command_line, diagnostics
+from appswitch.text import diagnostics
+from appswitch.text.argument_parser import Parser
 from appswitch.text.command_line import RUN_DIR, UsageError, Values
 from appswitch.trap.options import KERNEL, PTRACE
 
 #: Any other option is left to Python.
-_OPTIONS = (*run_arguments.OPTIONS, *sandbox_request.OPTIONS, RUN_DIR)
+_PARSER = Parser((*run_arguments.OPTIONS, *sandbox_request.OPTIONS, RUN_DIR))
 #: These bound the work for one request.
 _MAX_ARGUMENTS, _MAX_TEXT, _HOST_NAME_MAX = 1024, 32 << 10, 64
 #: Read at import, because a checkout may change before a supervisor restarts.
@@ -98,7 +99,7 @@ class LaunchRequests:
         if len(arguments) > _MAX_ARGUMENTS:
             raise SwitchError(_MALFORMED)
         try:
-            values = command_line.parse(_OPTIONS, arguments)
+            values = _PARSER.parse(arguments)
             if values is None or not values.args:
                 raise UsageError("missing program to run")
             spec = run_arguments.spec_of(values)
