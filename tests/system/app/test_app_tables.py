@@ -48,7 +48,8 @@ def test_listings_fit_and_health_checks_take_one_row(folder_on, own_host, python
             assert LINK in shown(lambda options=options, **streams: store.start("ps", *options, **streams)).split()
         user = own_host.mode.program_owner
         command = [str(appswitch_command(user)), "flows", "--verdict", "allowed"]
-        header, row = shown(lambda **streams: own_host.start(command, "flows", user, **streams)).splitlines()
+        header, *lines = shown(lambda **streams: own_host.start(command, "flows", user, **streams)).splitlines()
+        [row] = (line for line in lines if not line.startswith(" "))  # the others continue its long cells
         cells = dict(zip(header.split(), row.split(), strict=True))
         assert (cells["PORT"], int(cells["COUNT"]) > 2) == ("8000/tcp", True)
     finally:

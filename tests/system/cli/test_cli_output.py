@@ -14,7 +14,7 @@ def test_columns_are_aligned_and_nothing_trails() -> None:
     ("client", "rule", "lines"),
     [
         ("web", "group 2 and group 1 share no value", ["web     group 2 and group 1", "        share no value"]),
-        ("169.254.211.138", "they share no value", ["169.254.211.138", "    they share no value"]),
+        ("169.254.211.138", "they share no value", ["169.254.211.138  they share", "                 no value"]),
         ("web", " ", ["web"]),
     ],
 )

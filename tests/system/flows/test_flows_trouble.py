@@ -46,6 +46,7 @@ def test_inspect_top_and_services_show_a_draining_instance(appswitch_command, pr
         email | {"state": "unhealthy", "state_reason": "GET /missing returned 404"},
     ]
     header, *lines = COLUMNS.table(rows, 80).splitlines()
-    assert header.split() == ["NAME", "PORT", "PROTOCOL", "PUBLISHED", "TAGS", "STATE"]
-    assert [line.split()[0] for line in lines] == ["email", "GET", "recommendation"]
+    assert header.split() == ["NAME", "PORT", "PUBLISHED", "TAGS", "STATE", "REASON"]
+    assert [line.split()[0] for line in lines if line[0] != " "] == ["email", "recommendation"]
+    assert " ".join(line[header.index("REASON") :] for line in lines).startswith("GET /missing returned 404")
     assert max(map(len, lines)) <= 80

@@ -10,6 +10,8 @@ from support.installations import late_imports
 
 #: `appswitch run` imports these only for options or situations that a runner's parts do not have.
 NOT_FOR_PARTS = ("appswitch.switch.settings.spec", "appswitch.switch.program_request")
+#: A runner draws no tables, so these need not be pinned.
+RICH = ("rich.cells", "rich.console", "rich.table", "rich.text")
 
 
 @pytest.mark.slow
@@ -17,7 +19,7 @@ NOT_FOR_PARTS = ("appswitch.switch.settings.spec", "appswitch.switch.program_req
     ("arguments", "pinned"),
     [
         (["appswitch.switch.daemon,appswitch.assembly"], contents.SWITCH_MODULES),
-        (["appswitch.cli.commands.app", *NOT_FOR_PARTS], contents.RUN_MODULES),
+        (["appswitch.cli.commands.app", *NOT_FOR_PARTS, *RICH], (*contents.RUN_MODULES, "rich")),
     ],
     ids=["switch", "runner"],
 )

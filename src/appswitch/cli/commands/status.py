@@ -85,8 +85,10 @@ def _problem_lines(status: Row, problems: Sequence[tuple[str, str]], width: int)
 
 
 def _pairs(rows: Sequence[tuple[str, object]], width: int) -> list[str]:
-    """Return the lines of an indented table without a header."""
-    return [f"  {line}" for line in table(_HEADER, rows, width - 2).splitlines()[1:]]
+    """Return the lines of an indented list of labels, each with its value beside it."""
+    size = max(len(label) for label, _ in rows)
+    lines = (line for label, value in rows for line in layout.continued([label, printable(value)], width - size - 4))
+    return [f"  {layout.align(line, [size, 0])}" for line in lines]
 
 
 def _overview_rows(status: Row, listeners: Sequence[Row]) -> Iterator[tuple[str, object]]:

@@ -50,9 +50,9 @@ def table(
     cells = [list(map(printable, row)) for row in rows]
     if width is None:
         widths = _lengths([header, *cells])
-        return "\n".join(_align_row(row, widths) for row in (header, *cells))
-    fitted = layout.fit(header, cells, width, layout.least_distinctive_first(header, cells, droppable.split()))
-    return "\n".join([fitted.header_line(), *(line for row in cells for line in fitted.lines(row))])
+        return "\n".join(layout.align(row, widths) for row in (header, *cells))
+    sizes = layout.fit(header, cells, width, layout.least_distinctive_first(header, cells, droppable.split()))
+    return "\n".join(layout.draw(header, [header, *cells], sizes))
 
 
 class GrowingTable:
@@ -81,18 +81,14 @@ class GrowingTable:
         """Return the header's line, and the lines of these rows."""
         if self._width is None:
             widths = _lengths([self._header, self._widest])
-            return _align_row(self._header, widths), [_align_row(row, widths) for row in cells]
+            return layout.align(self._header, widths), [layout.align(row, widths) for row in cells]
         sample = [self._widest, *self._recent, *cells] if cells else []
-        fitted = layout.fit(self._header, sample, self._width, self._droppable)
-        return fitted.header_line(), [line for row in cells for line in fitted.lines(row)]
+        sizes = layout.fit(self._header, sample, self._width, self._droppable)
+        return "\n".join(layout.draw(self._header, [self._header], sizes)), layout.draw(self._header, cells, sizes)
 
 
 def _lengths(cells: Sequence[Sequence[str]]) -> list[int]:
     return [max(map(len, column)) for column in zip(*cells, strict=True)]
-
-
-def _align_row(row: Sequence[str], widths: Sequence[int]) -> str:
-    return "  ".join(f"{cell:<{size}}" for cell, size in zip(row, widths, strict=True)).rstrip()
 
 
 def printable(value: object) -> str:

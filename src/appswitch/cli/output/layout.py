@@ -1,120 +1,98 @@
-"""Fits a table into a terminal's width, without cutting a link or splitting a word.
+"""Chooses the columns of a table that a terminal has room for, and has rich draw them.
 
 `fit` takes these steps in order, and stops as soon as the table fits:
 
-1. Drop the columns that are empty.
-2. Wrap the last column, and drop the columns that the caller can spare.
-3. Move a last column of text below its row.
-4. Leave whole words out of the names of applications, as far as they stay distinct.
-5. Move further columns below their rows, starting with the last.
+1. Drop the columns that are empty, wrap sentences, and give each item of a long list a line of its own.
+2. Drop the columns that the caller can spare.
+3. Narrow the sentences further, and then the widest columns, whose cells then continue on further lines.
 
-Only a word that is wider than the terminal makes a line too long.
+A link is never broken, so links that leave too little room for the other columns make a line too long.
 """
 
-import re
-from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import NamedTuple
-lazy import unicodedata
+from collections.abc import Mapping, Sequence
+lazy import re
+lazy import textwrap
 
-Cells = Sequence[str]
+lazy from rich.cells import cell_len
+lazy from rich.console import Console
+lazy from rich.table import Table
+lazy from rich.text import Text
+
+type Cells = Sequence[str]
 
 EMPTY = "-"
-_GAP = "  "
-_INDENT = "    "
-#: The columns that hold sentences. They need no label below a row.
+_GAP = 2
+#: The columns that hold sentences.
 _TEXT_COLUMNS = ("VALUE", "RULE", "PROBLEM", "DETAIL", "REASON", "COMMAND")
-#: This column gets one line, and loses its last words if it needs more.
+#: This column gets one line, and loses its end if it needs more.
 _COMMAND = "COMMAND"
-#: Text is wrapped in its column only if that gets a third of the terminal, and at least this width.
+#: Sentences and lists get a third of the terminal, and at least this width, before other columns are dropped.
 _MIN_TEXT_WIDTH = 16
-#: The columns that may name a part of an application, as `fix-login.shop/web` does.
-_NAME_COLUMNS = ("NAME", "CLIENT", "SERVICE", "PEER_NAME")
-_PART_LABEL = re.compile(r"([\w.-]+)(/[\w/-]+)")
+#: Sentences are narrowed to the first width before any other column is, and no column beyond the second.
+_NARROWEST_TEXT, _NARROWEST = 10, 4
 
 
-class TableLayout(NamedTuple):
-    """The arrangement of a table in a terminal that is `width` wide.
-
-    `sizes` maps the index of each column in a row's first line to its width. `below` are the indexes of the columns
-    that follow on lines of their own. `short_names` maps names of applications to their shortened forms.
-    """
-
-    header: Cells
-    width: int
-    sizes: Mapping[int, int]
-    below: Sequence[int] = ()
-    short_names: Mapping[str, str] = {}
-
-    def header_line(self) -> str:
-        return _GAP.join(_pad(self.header[index], size) for index, size in self.sizes.items()).rstrip()
-
-    def cell(self, row: Cells, index: int) -> str:
-        return _shortened(row[index], self.short_names) if self.header[index] in _NAME_COLUMNS else row[index]
-
-    def lines(self, row: Cells) -> list[str]:
-        """Return the lines of one row. All but the first are indented."""
-        *front, last = self.sizes
-        start = "".join(_pad(self.cell(row, index), self.sizes[index]) + _GAP for index in front)
-        margin = " " * display_width(start)
-        wrapped = self._wrap(last, self.cell(row, last), self.width - len(margin))
-        below = self.below
-        if front and len(margin) + max(map(display_width, wrapped)) > self.width:
-            wrapped, below = [""], [last, *below]
-        first, *others = wrapped
-        lines = [(start + first).rstrip(), *((margin or _INDENT) + line for line in others)]
-        for index in below:
-            if row[index].strip() not in (EMPTY, ""):
-                label = "" if self.header[index] in _TEXT_COLUMNS else f"{self.header[index].lower()}: "
-                lines += (_INDENT + line for line in self._wrap(index, label + row[index], self.width - len(_INDENT)))
-        return lines
-
-    def _wrap(self, index: int, text: str, width: int) -> list[str]:
-        if self.header[index] == _COMMAND:
-            return [first_words(_without_folder(text, width), width)]
-        return wrap(text, width) if len(self.sizes) > 1 or index in self.below else [text]
+def fit(header: Cells, rows: Sequence[Cells], width: int, droppable: Sequence[str] = ()) -> dict[int, int]:
+    """Map the index of each column to show to its width. `droppable` names those to spare, in that order."""
+    full = dict(enumerate(max(map(_display_width, column)) for column in zip(header, *rows, strict=True)))
+    if total_width(full) <= width:
+        return full
+    sizes = least_widths(header, rows, width)
+    for index in [index for name in droppable for index in sizes if header[index] == name]:
+        if total_width(sizes) > width and len(sizes) > 1:
+            del sizes[index]
+    sentences = [index for index in sizes if header[index] in _TEXT_COLUMNS]
+    without_links = [index for index in sizes if not any(_is_link(row[index]) for row in rows)]
+    for columns, least in ((sentences, _NARROWEST_TEXT), (without_links, _NARROWEST)):
+        while total_width(sizes) > width and (wide := [index for index in columns if sizes[index] > least]):
+            sizes[max(wide, key=sizes.__getitem__)] -= 1
+    for index in reversed(sizes):
+        sizes[index] = min(full[index], sizes[index] + max(0, width - total_width(sizes)))
+    return sizes
 
 
-def fit(header: Cells, rows: Sequence[Cells], width: int, droppable: Sequence[str] = ()) -> TableLayout:
-    """Return the layout of a table. `droppable` names the columns that may be left out, the least important first."""
-    sizes = dict(enumerate(column_widths([header, *rows])))
-    if _total(sizes) <= width:
-        return TableLayout(header, width, sizes)
-    if rows:
-        sizes = {index: size for index, size in sizes.items() if index == 0 or any(row[index] != EMPTY for row in rows)}
-    spare = [index for name in droppable for index in sizes if header[index] == name]
+def least_widths(header: Cells, rows: Sequence[Cells], width: int) -> dict[int, int]:
+    """Map the index of each column that is not empty to the width that it needs once it is wrapped."""
+    room, sizes = max(_MIN_TEXT_WIDTH, width // 3), {}
+    for index, name in enumerate(header):
+        cells = {row[index] for row in rows}
+        size = max((_display_width(line) for cell in cells for line in _list_lines(cell, room)), default=0)
+        if index == 0 or cells != {EMPTY}:
+            is_text = name in _TEXT_COLUMNS
+            sizes[index] = max(len(name), min(room, max(map(_display_width, cells), default=0)) if is_text else size)
+    return sizes
 
-    def narrowest(columns: Mapping[int, int]) -> dict[int, int]:
-        """Return the columns with the last one wrapped, and without as many spare ones as `width` requires."""
-        kept = dict(columns)
-        for index in (None, *spare):
-            if index in kept and len(kept) > 1:
-                del kept[index]
-            last = max(kept)
-            least = _wrapped_width(header[last], [row[last] for row in rows], width)
-            wrapped = kept | {last: min(kept[last], least)}
-            if _total(wrapped) <= width:
-                break
-        return wrapped if len(kept) > 1 else kept
 
-    below: list[int] = []
-    while True:
-        kept = narrowest(sizes)
-        last = max(kept)
-        if _total(kept) <= width:
-            return TableLayout(header, width, kept, below)
-        if header[last] not in _TEXT_COLUMNS:
-            for short_names in _short_names(header, rows):
-                layout = TableLayout(header, width, kept, below, short_names)
-                named = [index for index in kept if header[index] in _NAME_COLUMNS]
-                cells = [[layout.cell(row, index) for index in named] for row in (header, *rows)]
-                shortened = kept | dict(zip(named, column_widths(cells), strict=True))
-                if _total(shortened) <= width:
-                    return layout._replace(sizes=shortened)
-        if len(kept) == 1:
-            return TableLayout(header, width, kept, below)
-        below.insert(0, last)
-        sizes = {index: size for index, size in sizes.items() if index < last}
+def total_width(sizes: Mapping[int, int]) -> int:
+    return sum(sizes.values()) + _GAP * (len(sizes) - 1)
+
+
+def draw(header: Cells, rows: Sequence[Cells], sizes: Mapping[int, int]) -> list[str]:
+    """Return the lines of the rows, in the columns that `fit` has chosen."""
+    # Loading rich takes half as long as a whole command, so a table that needs only padding is drawn as for a pipe.
+    plain, widths = [[row[index] for index in sizes] for row in rows], list(sizes.values())
+    if (last := header[max(sizes)]) in _TEXT_COLUMNS and last != _COMMAND:
+        plain = [line for row in plain for line in continued(row, widths[-1])]
+    if all(cell.isascii() and len(cell) <= size for row in plain for cell, size in zip(row, widths, strict=True)):
+        return [align(row, widths) for row in plain]
+    table = Table.grid(padding=(0, _GAP, 0, 0))
+    for size in sizes.values():
+        table.add_column(width=size, overflow="fold")
+    for row in rows:
+        table.add_row(*(_text(header[index], row[index], size) for index, size in sizes.items()))
+    console = Console(width=total_width(sizes), height=1, color_system=None)
+    return ["".join(part.text for part in line).rstrip() for line in console.render_lines(table)]
+
+
+def continued(row: Cells, width: int) -> list[list[str]]:
+    """Return a row whose last cell is wrapped to `width`, as one row for each line of that cell."""
+    first, *others = wrap(row[-1], width)
+    return [[*row[:-1], first], *([""] * (len(row) - 1) + [line] for line in others)]
+
+
+def align(row: Cells, widths: Sequence[int]) -> str:
+    """Return a row of left-aligned cells as one line."""
+    return (" " * _GAP).join(f"{cell:<{size}}" for cell, size in zip(row, widths, strict=True)).rstrip()
 
 
 def least_distinctive_first(header: Cells, rows: Sequence[Cells], names: Sequence[str]) -> list[str]:
@@ -134,93 +112,31 @@ def least_distinctive_first(header: Cells, rows: Sequence[Cells], names: Sequenc
     return [name for name in names if name not in needed] + needed
 
 
-def column_widths(rows: Sequence[Cells]) -> list[int]:
-    return [max(map(display_width, column)) for column in zip(*rows, strict=True)]
-
-
-def display_width(text: str) -> int:
-    """Return how many of a terminal's columns the text takes."""
-    if text.isascii():
-        return len(text)
-
-    return sum(0 if unicodedata.combining(char) else 1 + (unicodedata.east_asian_width(char) in "WF") for char in text)
-
-
 def wrap(text: str, width: int) -> list[str]:
-    """Break text into lines at spaces. A word that is wider than `width` is also broken after its commas."""
-    lines = [""]
-    for space, word in re.findall(r"( *)([^ ]+)", text):
-        for position, piece in enumerate(_list_items(word) if display_width(word) > width else [word]):
-            longer = lines[-1] + ("" if position else space) + piece
-            if display_width(longer) <= width:
-                lines[-1] = longer
-            elif lines[-1]:
-                lines.append(piece)
-            else:
-                lines[-1] = piece
-    return lines
+    """Break a paragraph into lines at its spaces."""
+    if len(text) <= width:
+        return [text]
+    return textwrap.wrap(text, max(1, width), break_long_words=False, break_on_hyphens=False) or [""]
 
 
-def first_words(text: str, width: int) -> str:
-    """Return the text, or as many of its words as fit into `width`, followed by `…`."""
-    if display_width(text) <= width:
-        return text
-    first_line = wrap(text, width - 2)[0]
-    return f"{first_line} …" if display_width(first_line) <= width - 2 else "…"
+def _text(column: str, cell: str, size: int) -> Text:
+    """Return a cell as `Text`, in which rich looks for no markup."""
+    if column == _COMMAND:
+        without_folder = re.sub(r"^/[^ ]+/", "…/", cell) if _display_width(cell) > size else cell
+        return Text(without_folder, no_wrap=True, overflow="ellipsis")
+    return Text(cell if column in _TEXT_COLUMNS else "\n".join(_list_lines(cell, size)))
 
 
-def _without_folder(command: str, width: int) -> str:
-    """Leave out the folder of a command's program, if the command is wider than `width`."""
-    return re.sub(r"^/[^ ]+/", "…/", command) if display_width(command) > width else command
+def _display_width(text: str) -> int:
+    return len(text) if text.isascii() else cell_len(text)
 
 
-def _list_items(word: str) -> list[str]:
-    """Split a word after its commas, except for those inside a number or a link."""
-    return re.split(r"(?<=,)(?=\w+://)" if "://" in word else r"(?<=,)(?!\d{3}\b)(?=.)", word)
+def _is_link(cell: str) -> bool:
+    return cell.startswith(("http://", "https://")) and " " not in cell
 
 
-def _wrapped_width(name: str, cells: Cells, terminal_width: int) -> int:
-    """Return the least width in which the last column can be wrapped."""
-    least = max(_MIN_TEXT_WIDTH, terminal_width // 3)
-    if name in _TEXT_COLUMNS:
-        return least
-    pieces = (piece for cell in cells for word in cell.split() for piece in _list_items(word))
-    return max(least, len(name), *map(display_width, pieces))
-
-
-def _total(sizes: Mapping[int, int]) -> int:
-    return sum(sizes.values()) + len(_GAP) * (len(sizes) - 1)
-
-
-def _pad(text: str, width: int) -> str:
-    return text + " " * (width - display_width(text))
-
-
-def _shortened(cell: str, short_names: Mapping[str, str]) -> str:
-    name, slash, part = cell.partition("/")
-    return short_names.get(name, name) + slash + part
-
-
-def _short_names(header: Cells, rows: Sequence[Cells]) -> Iterator[dict[str, str]]:
-    """Yield ever shorter forms for the names of the table's applications. No form could stand for two names."""
-    cells = {row[index] for row in rows for index, name in enumerate(header) if name in _NAME_COLUMNS}
-    forms = {label[1]: _abbreviations(label[1]) for cell in cells if (label := _PART_LABEL.fullmatch(cell))}
-    uses = Counter(form for candidates in forms.values() for form in candidates)
-    distinct = {name: [name, *(form for form in forms[name] if uses[form] == 1)] for name in forms}
-    for limit in sorted({len(form) for candidates in distinct.values() for form in candidates}, reverse=True)[1:]:
-        yield {name: _first_within(candidates, limit) for name, candidates in distinct.items()}
-
-
-def _first_within(forms: Collection[str], limit: int) -> str:
-    return next((form for form in forms if len(form) <= limit), min(forms, key=len))
-
-
-def _abbreviations(name: str) -> list[str]:
-    """Return the forms of `fix-login-redirect.shop` that leave out words, the best first: `fix-login….shop`, …"""
-    label, dot, rest = name.partition(".")
-    words = label.split("-")
-    return [
-        f"{'-'.join(words[: kept - at_end])}…{'-'.join(words[len(words) - at_end :])}{dot}{rest}"
-        for kept in range(len(words) - 1, 0, -1)
-        for at_end in range(kept + 1)
-    ]
+def _list_lines(cell: str, width: int) -> list[str]:
+    """Split a cell that is wider than `width` after its commas, except for those inside a number or a link."""
+    if "," not in cell or _display_width(cell) <= width:
+        return [cell]
+    return re.split(r"(?<=,)(?=\w+://)" if _is_link(cell) else r"(?<=,)(?!\d{3}\b) ?(?=.)", cell)

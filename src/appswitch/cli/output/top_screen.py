@@ -77,9 +77,9 @@ class TopScreen:
         def cells(row: Row) -> list[str]:
             return [column.cell(row) for column in COLUMNS.values()] + [state(row)] * with_state
 
-        fitted = layout.fit(header, list(map(cells, rows)), width, droppable(self.order).split())
+        sizes = layout.fit(header, list(map(cells, rows)), width, droppable(self.order).split())
         table = Table(box=None, expand=True, pad_edge=False)
-        for index, size in fitted.sizes.items():
+        for index, size in sizes.items():
             title = Text(header[index], "reverse" if header[index] == COLUMNS[self.order].title else "")
             if index == 0:
                 table.add_column(title, no_wrap=True, ratio=1)  # takes the remaining width
@@ -89,7 +89,7 @@ class TopScreen:
                 )
         for row in visible:
             style = "red" if row["refusals"] else "" if row["connects"] or row["open"] else "dim"
-            texts = [layout.first_words(fitted.cell(cells(row), index), size) for index, size in fitted.sizes.items()]
+            texts = [cell for index, cell in enumerate(cells(row)) if index in sizes]
             table.add_row(*map(Text, texts), style="yellow" if is_degraded(row) else style)  # Text disables Rich markup
         return table
 

@@ -15,7 +15,7 @@ def parts_table(rows: Sequence[Row], columns: Sequence[str], width: int | None, 
     """Format these columns of the rows. If those of several copies are too wide, each copy gets a table of its own."""
     header = [name.upper() for name in columns]
     cells = [[printable(row[name]) for name in columns] for row in rows]
-    if width is not None and "app" in columns and layout.fit(header, cells, width).below:
+    if width is not None and "app" in columns and layout.total_width(layout.least_widths(header, cells, width)) > width:
         return _table_per_copy(rows, columns, width, color=color)
     text = table(header, cells, width, _DROPPABLE)
     return color_states(text) if color and "state" in columns else text
