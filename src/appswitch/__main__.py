@@ -38,6 +38,10 @@ def main() -> int:
         if not is_run_command:  # `run` soon executes the program, and collecting would only delay that
             gc.enable()
 
+    from appswitch.cli import lazy_imports
+
+    if lazy_imports.are_safe(sys.argv[1:]):
+        sys.set_lazy_imports("all")
     from appswitch.cli.main import main
 
     return main(on_loaded)

@@ -1,9 +1,9 @@
 """The entry point of `appswitch`, which runs a command and reports any failure, and the commands' print functions."""
 
+import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import errno
 import io
 import os
-import signal
 import sys
 from collections.abc import Callable
 
@@ -100,8 +100,8 @@ def _help_topic(name: str, argv: list[str], wants_help: bool) -> Command | None:
 def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     """Run the command in sys.argv, and return its exit code. `on_loaded` is called once its module is imported."""
     # Let Ctrl-C kill this process (130 in the shell). That is safe, because no half-done work outlives it.
-    if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
-        signal.signal(signal.SIGINT, signal.SIG_DFL)
+    if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
+        _signal.signal(_signal.SIGINT, _signal.SIG_DFL)
     _fill_standard_descriptors()
     if isinstance(sys.stdout, io.TextIOWrapper):  # the locale's encoding may lack some printed characters
         sys.stdout.reconfigure(errors="backslashreplace")

@@ -22,7 +22,7 @@ from appswitch.linux import arch
 from appswitch.linux.bpf.classic import NOTIFY, TRACE
 from appswitch.linux.isolation import landlock, program_cgroup
 from appswitch.linux.process import procfs
-from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets import diag_socket
 from appswitch.linux.syscalls import seccomp
 lazy from appswitch.launch import ptrace_filter
 lazy from appswitch.linux.host import privileges
@@ -133,7 +133,7 @@ def _explain(error: namespace_setup.SetupError) -> str:
 
 def diag_sockets() -> list[int]:
     """Open the sock_diag sockets through which the switch's processes inspect the current network namespace."""
-    return [sock_diag.open_socket().detach() for _ in range(3)]
+    return [diag_socket.open_socket().detach() for _ in range(3)]
 
 
 def handover(listener: int | None, namespace: namespace_setup.ProgramNamespace, diags: list[int]) -> Handover:

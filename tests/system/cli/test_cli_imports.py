@@ -8,6 +8,8 @@ from pathlib import Path
 import cli_reference
 import pytest
 
+from appswitch.cli import lazy_imports
+from appswitch.cli.commands import load
 from appswitch.cli.main import COMMANDS
 from appswitch.cli.parsing import catalog, help
 from support import modes
@@ -55,6 +57,22 @@ def test_up_loads_no_second_switch(switch):
     loaded = loaded_by("up", run_dir=switch.run_dir)
     assert "appswitch.cli.settings.already_up" in loaded
     assert not loaded & {"lmdb", "appswitch.assembly", "appswitch.relay", "appswitch.switch.supervisor"}
+
+
+@pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
+def test_piped_tables_load_no_rich(switch):
+    assert "rich" not in loaded_by("ps", "status --all", "services", "flows", "config show", run_dir=switch.run_dir)
+
+
+@pytest.mark.security
+def test_whatever_may_start_a_switch_a_runner_or_a_program_imports_eagerly():
+    starters = ("run", "up", "daemon", "doctor", "forward", "debug", "kubernetes", "container", "ui", "apparmor")
+    lines = [*starters, *(f"app {name}" for name in load("app").subcommands if name not in ("ps", "logs"))]
+    lines += ["run ps", "run server --help", "run -- -h", "app run server -h", "app exec web sh -h", "app --as ps up"]
+    assert [line for line in lines if lazy_imports.are_safe(line.split())] == []
+    program = PROGRAM.with_stem("import_mode")
+    for line, expected in (("up", "normal"), ("ps", "all")):
+        assert subprocess.check_output([sys.executable, program, line], text=True).split() == [expected]
 
 
 def test_the_catalog_describes_each_command():

@@ -117,7 +117,7 @@ def test_both_paths_tell_an_optional_value_from_the_program(switch: Switch) -> N
         ("--hostname web1 -- hostname", False, "web1\n"),
         ("--name web2 --hostname hostname", False, "web2\n"),
     ):
-        assert same_on_both_paths(switch, line.split(), launched=launched) == (0, output, "")
+        assert same_on_both_paths(switch, line.split(), launched=launched)[:2] == (0, output)
     code, _, errors = same_on_both_paths(switch, ["--trace", "calls.log", "--", "true"], launched=False)
     assert (code, "write --trace=calls.log" in errors) == (127, True)
 

@@ -17,7 +17,7 @@ from appswitch.linux.process import procfs
 
 _PREFIX = "appswitch-net-"
 #: The line for such a group in /proc/PID/cgroup.
-_MEMBERSHIP_LINE = re.compile(rf"(?m)^0::(?P<path>.*?/{_PREFIX}(?P<inode>\d+)-(?P<vip>[^/\n]*))(/|$)".encode())
+_MEMBERSHIP_LINE = rf"(?m)^0::(?P<path>.*?/{_PREFIX}(?P<inode>\d+)-(?P<vip>[^/\n]*))(/|$)".encode()
 _RETRIES, _RETRY_DELAY = 5, 0.05
 
 
@@ -49,7 +49,8 @@ def address_of(pid: int) -> str | None:
 
 def _match_membership(pid: int) -> re.Match[bytes] | None:
     with suppress(OSError), open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
-        return _MEMBERSHIP_LINE.search(file.read())
+        if _PREFIX.encode() in (groups := file.read()):  # `run` need not wait for the pattern to be compiled
+            return re.search(_MEMBERSHIP_LINE, groups)
     return None
 
 

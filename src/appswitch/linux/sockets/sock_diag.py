@@ -13,8 +13,8 @@ from functools import cache
 from typing import NamedTuple
 
 from appswitch.linux.network import netlink_frames as frames
+from appswitch.linux.sockets.diag_socket import open_socket as open_socket
 
-_NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
 _V4_MAPPED_PREFIX = bytes(10) + b"\xff\xff"
 _MAX_ATTEMPTS = 5
@@ -52,11 +52,6 @@ _DIAG_V6ONLY = 11  # INET_DIAG_SKV6ONLY
 _DIAG_TOS = 5  # INET_DIAG_TOS
 #: DSCP 43, which RFC 2474 reserves for local use. Unlike SO_MARK, any user can set it and see it.
 _PRIVATE_TOS = 43 << 2
-
-
-def open_socket() -> socket.socket:
-    """Open a sock_diag socket. It reports on the current network namespace, wherever it is used later."""
-    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG)
 
 
 def unix_cookies(netlink: socket.socket, states: int = _ALL_STATES) -> set[int]:
