@@ -57,16 +57,25 @@ void exec_program(char *path, char **command)
     fail(NOT_FOUND, "%s: %s", name, access(path, F_OK) ? "not found" : "its interpreter was not found");
 }
 
-/* Execute Python with the script. `argv` is as main() gets it, and is changed. */
+/* Execute Python with the script, and with -E unless it is being debugged (installation/interpreter.py). `argv` is as
+ * main() gets it, and is changed. */
 void exec_python(char **argv)
 {
-    char **python = argv + 1, *space = strchr(argv[1], ' ');
+    const char *debugging = getenv("APPSWITCH_DEBUG_PYTHON");
+    size_t count = 0;
+    while (argv[count])
+        count++;
+    char **python = calloc(count + 2, sizeof *python), **next = python, *space = strchr(argv[1], ' ');
+    if (!python)
+        fail(FAILED, "cannot execute Python: out of memory");
+    *next++ = argv[1];
+    if (!debugging || !*debugging)
+        *next++ = "-E";
     if (space) {
         *space = '\0';
-        argv[0] = argv[1];
-        argv[1] = space + 1;
-        python = argv;
+        *next++ = space + 1;
     }
+    memcpy(next, argv + 2, (count - 2) * sizeof *argv);
     execv(python[0], python);
     fail(errno == ENOENT ? NOT_FOUND : NOT_EXECUTABLE, "cannot execute %s (%s): reinstall AppSwitch", python[0],
          strerror(errno));

@@ -12,6 +12,8 @@ def main() -> int:
 
     if sys.platform != "linux":
         sys.exit("appswitch: this command needs Linux: run it in a Linux virtual machine")
+    if not sys.flags.ignore_environment:
+        _ignore_python_variables()
     gc.disable()  # imports create many objects, but hardly any garbage
     _leave_installation_to_its_owner()
     if sys.argv[1:2] == ["--build-sandbox"]:
@@ -45,6 +47,23 @@ def main() -> int:
     from appswitch.cli.main import main
 
     return main(on_loaded)
+
+
+def _ignore_python_variables() -> None:
+    """Start again with the option -E if the user's PYTHON… variables have changed this interpreter."""
+    import os
+    import sys
+
+    from appswitch.installation import interpreter
+
+    if not interpreter.is_affected_by(os.environb):
+        return
+    from appswitch.linux.process import inherited
+
+    if interpreter.is_affected_by(environment := inherited.environment()):  # a runner's fork has a part's variables
+        arguments = sys.argv[1:]
+        entry = sys.orig_argv[1 : len(sys.orig_argv) - len(arguments)]
+        os.execve(sys.executable, interpreter.command(entry, arguments), environment)
 
 
 def _leave_installation_to_its_owner() -> None:

@@ -19,6 +19,7 @@ from appswitch.control.client import TIMEOUT, ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
+from appswitch.installation.interpreter import DEBUG_VARIABLE
 from appswitch.linux.features import ENVIRONMENT as WITHOUT
 
 from . import settings
@@ -235,6 +236,8 @@ class Switch:
         for setting in settings.active:
             argv = setting.command(self, argv)
             variables = setting.environment(self, variables)
+        if any(name.startswith("PYTHON") for name in variables):  # tests change a switch by a sitecustomize.py
+            variables.setdefault(DEBUG_VARIABLE, "1")
         self._count += 1
         return Program(
             argv,

@@ -15,6 +15,7 @@ from contextlib import suppress
 from appswitch.cli import which_switch
 from appswitch.cli.logout import logout_warning
 from appswitch.control import paths
+from appswitch.installation import interpreter
 from appswitch.linux.isolation import control_groups
 
 #: The resource limits that the switch must not inherit.
@@ -25,11 +26,11 @@ _UNIT_WARNING = (
 )
 
 
-def own_command() -> list[str]:
+def own_command(*arguments: str) -> list[str]:
     """Return the argv that runs this installation's `appswitch`. -P keeps the current directory off sys.path."""
     script = sys.argv[0]
     is_our_script = os.path.basename(script) == "appswitch" and os.access(script, os.R_OK)
-    return [sys.executable, "-P", *([script] if is_our_script else ["-m", "appswitch.cli.main"])]
+    return interpreter.command(["-P", script] if is_our_script else ["-P", "-m", "appswitch"], arguments)
 
 
 def launch(command: Sequence[str], run_dir: str, timeout: float) -> tuple[subprocess.CompletedProcess[bytes], str]:

@@ -12,6 +12,7 @@ from appswitch.cli.parsing import options
 from appswitch.cli.parsing.options import VARIABLE_PREFIX, Command, UsageError
 from appswitch.control import paths, sandbox_socket
 from appswitch.control.errors import SwitchError
+from appswitch.installation import interpreter
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
 from appswitch.text import diagnostics
@@ -67,7 +68,7 @@ COMMANDS = {
 _IN_SANDBOX = ("allow", "app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
-_OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE}
+_OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE, interpreter.DEBUG_VARIABLE}
 _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "HOST", "NEEDS", "URL")}
 
 

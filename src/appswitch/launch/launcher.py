@@ -25,7 +25,7 @@ _BUILD_ID_PREFIX = f"{__version__}/5/"
 #: Unlike pip's script, this does not import `re`, which would delay the start of a sandbox by a fifth.
 _SCRIPT_BODY = """import sys
 
-if sys.flags.no_site:  # as when the launcher starts a sandbox
+if {site!r} not in sys.path:  # the launcher passes -E, and for a sandbox -S
     sys.path.append({site!r})
 
 from appswitch.__main__ import main

@@ -1,14 +1,19 @@
-"""The entry point with which a keeper of any version executes its replacement, for a restart or an upgrade.
+"""The entry point with which a keeper executes its replacement, for a restart or an upgrade.
 
-Every release runs `from appswitch.switch import daemon; daemon.succeed(fd)` in a new interpreter, so this module's name
-cannot change. Like `appswitch up`, it starts a program, and so names the product's assembly. No module imports it.
+It runs `from appswitch.switch import daemon; daemon.succeed(fd)` in a new interpreter, also in the previous release, so
+this name cannot change. Like `appswitch up`, it starts a program, and so names the product's assembly. No module imports it.
 """
 
+import os
+import sys
 from importlib import import_module
 
+from appswitch.installation import interpreter
 from appswitch.switch import startup
 
 
 def succeed(memory: int) -> None:
     """Run the keeper with all features. `memory` is the memfd with the state of the previous keeper."""
+    if interpreter.is_affected_by(os.environb):  # the previous release may have passed no -E
+        os.execv(sys.executable, [sys.executable, *interpreter.options(), *sys.orig_argv[1:]])
     startup.succeed(memory, import_module("appswitch.assembly").FEATURES)

@@ -23,7 +23,7 @@ from appswitch.channel.codec import Message
 from appswitch.control import last_failure
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.installation import contents, pinning
+from appswitch.installation import contents, interpreter, pinning
 from appswitch.linux.events import nonblocking
 from appswitch.linux.host import allocator
 from appswitch.linux.isolation import apparmor_label, control_groups
@@ -45,7 +45,7 @@ from appswitch.trap import core
 log = logging.getLogger("appswitch.supervisor")
 
 NAME = "appswitch-keep"
-#: Runs the keeper of the version that is installed at argv[1]. All versions have this entry point.
+#: Runs the keeper of the version that is installed at argv[1]. The previous release calls the same entry point.
 _ENTRY_POINT = (
     "import sys; sys.path.insert(0, sys.argv[1]); from appswitch.switch import daemon; daemon.succeed(int(sys.argv[2]))"
 )
@@ -248,7 +248,7 @@ def execute(python: str, path: str, store: FdStore, link: ProcessLink) -> str:
             for fd in fds:
                 os.set_inheritable(fd, True)
             options = ["-P", "-B"] if sys.dont_write_bytecode else ["-P"]
-            os.execv(python, [python, *options, "-c", _ENTRY_POINT, path, str(file.fileno())])
+            os.execv(python, [python, *interpreter.options(), *options, "-c", _ENTRY_POINT, path, str(file.fileno())])
     except OSError as error:
         log.error("%s cannot be executed: %s", python, error)
         for fd in fds:

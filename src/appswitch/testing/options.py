@@ -1,11 +1,10 @@
 """The options of `appswitch run` as keyword arguments, and the command lines that they become."""
 
 import os
-import sys
 from collections.abc import Mapping, Sequence
 from typing import Literal, TypedDict
 
-from appswitch.installation import script
+from appswitch.installation import interpreter, script
 from appswitch.text.similar import similar_names
 
 StrPath = str | os.PathLike[str]
@@ -113,4 +112,4 @@ def appswitch_command() -> list[str]:
     """Return this installation's `appswitch`. Its script is preferred, for the launcher and the AppArmor profile."""
     if path := script.find():
         return [path]
-    return [sys.executable, "-P", "-m", "appswitch"]
+    return interpreter.command(["-P", "-m", "appswitch"], ())

@@ -73,7 +73,7 @@ def _run_appswitch(environ: Mapping[str, str], command: str, run_dir: str, *args
     """Run an `appswitch` command. Return its error message, or "" on success."""
     try:
         result = subprocess.run(
-            [*autostart.own_command(), command, "--run-dir", run_dir, *args],
+            autostart.own_command(command, "--run-dir", run_dir, *args),
             env=environ,
             stdin=subprocess.DEVNULL,
             capture_output=True,

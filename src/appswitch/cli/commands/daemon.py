@@ -110,7 +110,7 @@ def _stop_if_unused(run_dir: RunDir) -> bool:
 
 def _run_appswitch(run_dir: RunDir, *args: str) -> int:
     """Run an `appswitch` command in a new process, because a newer version may have been installed meanwhile."""
-    return subprocess.run([*own_command(), *args, "--run-dir", run_dir.path]).returncode
+    return subprocess.run(own_command(*args, "--run-dir", run_dir.path)).returncode
 
 
 def _wait_for_exit(lock: int, wakeup_fd: int) -> None:

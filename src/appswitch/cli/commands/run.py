@@ -377,7 +377,7 @@ def _validate(request: RegisterProgram) -> None:
 def _start_switch(run_dir: str) -> None:
     """Run `appswitch up` in a child process, and pass on its warnings. Raises SwitchError if it fails."""
 
-    command = [*own_command(), "up", "--run-dir", run_dir]
+    command = own_command("up", "--run-dir", run_dir)
     try:
         result, notice = launch(command, run_dir, _START_TIMEOUT)
     except (OSError, subprocess.TimeoutExpired) as error:
