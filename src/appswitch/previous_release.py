@@ -48,6 +48,11 @@ CAPABILITIES = (
     "io-uring",
 )
 
+#: The version of a running switch's state (`formats.STATE`).
+STATE = 12
+#: Without these in the reply to `register`, its `run` would leave a program's own Landlock rules unenforced.
+REGISTRATION_FLAGS = {"traps_landlock": True, "traps_rulesets": True}
+
 
 def number_of_version(version: object) -> int:
     """Return the release number of a switch or host that tells only its version."""

@@ -13,6 +13,6 @@ PREVIOUS_VERSION = "0.9.0"
 TOO_OLD = 0
 
 
-def is_compatible(number: int) -> bool:
-    """Return whether a process of that release can work with this one: it is the same, the previous or the next."""
-    return abs(number - NUMBER) <= 1
+def is_compatible(number: int, other: int = NUMBER) -> bool:
+    """Return whether processes of two releases can work together: the two are equal, or one follows the other."""
+    return abs(number - other) <= 1

@@ -1,8 +1,8 @@
 """Encodes the messages between a switch's processes: one JSON object per SOCK_SEQPACKET packet, with `op` and fields.
 
 A field of type `Fd` is sent as an index into the packet's descriptors. Alternatively, a field named `fds` holds all of
-them and is not in the JSON: up to 0.2.0 it is the only form. JSON that is too long for a packet is sent in a memfd,
-as the last descriptor, and the packet has only `@` and that descriptor's index.
+them and is not in the JSON. JSON that is too long for a packet is sent in a memfd, as the last descriptor, and the
+packet has only `@` and that descriptor's index.
 """
 
 import json

@@ -19,12 +19,11 @@ HELLO = 0
 ANSWER, PROCEED = 1, 2
 #: Both install a descriptor and get a `RESULT`. REPLACE puts it at number `value`; HAND_OVER makes the call return it.
 REPLACE, HAND_OVER = 3, 4
-#: With this `value`, HAND_OVER waits for an ANSWER, so that the worker can close its copy. Older tracers do not wait.
+#: With this `value`, HAND_OVER waits for an ANSWER, so that the worker can close its copy.
 AWAIT_ANSWER = 1
 #: The worker did not wait for the result of the request with this serial number. If that failed, the call must fail.
 UNAWAITED = 5
 #: UNAWAITED with this serial number, which no installation has, means that the call has begun to wait for an event.
-#: Older tracers ignore it, whereas they would take a new kind for PROCEED.
 WAITING_SERIAL = 0
 #: Asks the tracer to send this `CALL` again.
 RESEND = 6

@@ -5,6 +5,4 @@
 The other modules do work for the commands. Most commands query the switch, the per-host daemon, over its control socket
 (`ask`). `settings/` reads the settings of `up`, `profiles/` has the saved options of `run`, and `checks/` has the
 checks of `doctor`.
-
-`main` must keep its path, because the scripts and running processes of released versions execute it.
 """

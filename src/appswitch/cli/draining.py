@@ -62,7 +62,7 @@ class Selection(Fanout):
         return rows
 
     def _send_to_part(self, label: str, hosts: list[str | None] | None) -> list[Row]:
-        """Send the request for a part's programs. Select them by number, because hosts up to 0.2.0 know no parts."""
+        """Send the request for a part's programs, which it selects by number."""
         (name, part), wanted = app_tags.split(label), self._request.programs
         rows = []
         for host, numbers in self._find_part(label, hosts).items():
@@ -71,7 +71,7 @@ class Selection(Fanout):
         return [row | {"part": part} for row in rows]
 
     def _find_part(self, label: str, hosts: list[str | None] | None) -> dict[str | None, list[int]]:
-        """Return a part's program numbers on `hosts` (None for all). Hosts up to 0.2.0 know parts only as tags."""
+        """Return a part's program numbers on `hosts` (None for all)."""
         name, query = app_tags.split(label)[0], ListPrograms()
         numbers: dict[str | None, list[int]] = {}
         for row in self.ask_all(query, name) if hosts is None else self.ask(hosts, query):

@@ -385,6 +385,7 @@ class UpgradeSwitch(ControlRequest, op="upgrade"):
     python: str
     path: str
     formats: Sequence[int]
+    release: int | None = None  # its number
     version: str | None = None
 
 

@@ -11,6 +11,5 @@ it starts, and the processes that it forks inherit the result:
    refuses a module whose version it cannot vouch for, which `status` reports.
 
 Start reading at `pinning.py`. An upgrade executes a new keeper, which takes a snapshot of its own installation.
-`released.py` deals with running switches of the releases that did not pin theirs. `script.py` finds the
-installation's `appswitch` command.
+`script.py` finds the installation's `appswitch` command, and `interpreter.py` keeps the user's variables from Python.
 """

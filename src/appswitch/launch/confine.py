@@ -100,7 +100,7 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         remedy = namespace_setup.remedy(error, advice)
         raise LaunchError(f"the program cannot be confined ({error.strerror or error}): {remedy}") from None
     trap = NOTIFY if ptrace_filter is None else TRACE
-    prefix = landlock_filter.build(trap, rulesets=plan.traps_rulesets) if plan.traps_landlock else b""
+    prefix = landlock_filter.build(trap)
     prefix += epoll_filter.build(trap) if plan.traps_epoll else b""
     try:
         if ptrace_filter is not None:

@@ -18,13 +18,13 @@ RLIMIT_LOCKS = 10
 _LIMIT_CALLS_32_BITS = {"x86_64": (75, 340), "aarch64": (75, 369)}
 
 
-def build(trap: int = NOTIFY, *, rulesets: bool = True) -> bytes:
-    """Return the code. `trap` is the verdict for a trapped call. `rulesets` also traps the creation of those."""
+def build(trap: int = NOTIFY) -> bytes:
+    """Return the code. `trap` is the verdict for a trapped call."""
     asm = FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="foreign")
     asm.load_nr()
-    asm.jump_equal(NUMBERS["landlock_create_ruleset"], yes="create" if rulesets else "rest")
+    asm.jump_equal(NUMBERS["landlock_create_ruleset"], yes="create")
     asm.jump_equal(NUMBERS["landlock_add_rule"], yes="add-rule")
     asm.jump_equal(NUMBERS["landlock_restrict_self"], yes="restrict")
     asm.jump_equal(NUMBERS["setrlimit"], yes="setrlimit")

@@ -74,8 +74,6 @@ class NamespacePlan(NamedTuple):
     interfaces: Sequence[Interface] = ()  # the engine's devices that have addresses, used only with `as_engine`
     multicast: bool = False  # IPv4 multicast and broadcast leave through the device
     traps_debuggers: bool = False  # the filter traps ptrace(), because the program may get a signal tracer
-    traps_landlock: bool = False  # the filter lets the switch apply the program's own Landlock rules
-    traps_rulesets: bool = False  # the switch also answers landlock_create_ruleset(), under every generator
     traps_epoll: bool = False  # the filter traps epoll_ctl()
     sandbox: bool = False  # the filter also keeps the program away from other processes
     allow_renames: bool = False  # its Landlock layers let files move between folders, and so forbid mounts
@@ -83,7 +81,7 @@ class NamespacePlan(NamedTuple):
     hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP
     ids: tuple[int, Sequence[int]] | None = None  # its user and groups, if this process takes them only later
     kernel_generator: bool = False  # the program runs in the host's network namespace, but has UDP in this one
-    mac: bytes = b""  # the address of its device; a switch up to 0.6.0 assigns none
+    mac: bytes = b""  # the address of its device
 
     @property
     def has_local_multicast(self) -> bool:

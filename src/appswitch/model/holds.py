@@ -5,7 +5,7 @@ it resolves, and connections are refused. A hold prevents nothing else: any live
 that gives the name or the address to another owner ends it.
 
 Each host makes its own holds when the last claim to a name leaves its table, so a program's end needs no further
-message, and the programs of older releases are covered too.
+message.
 
 A name with a dot, or an address outside the virtual range, may be a real server's, for which a mock has stood in. Only
 a secure cluster holds those, and not if the program was stopped on purpose. If a name is held and its address is not,

@@ -104,7 +104,7 @@ def of_hostname(hostname: str, instances: Collection[InstanceAddresses], claims:
     """Return the address of a hostname, given the instances and claims of its virtual IP.
 
     Return None if it must resolve to the virtual IP, because no other address leads to all programs that have it. That
-    is so if it is also a program's name, or if one of them runs under version 0.4.0 or earlier.
+    is so if it is also a program's name, or if one of them has no such address.
     """
     holders = [instance for instance in instances if instance.hostname == hostname]
     if not holders or any(instance.name == hostname for instance in instances):

@@ -10,5 +10,5 @@ killed, the next one finds the programs that it has left (`unserved_programs`).
 
 `queries/` answers listings, `api/` serves HTTP, `policy/` stores and enforces policy versions, and `settings/` declares
 those of `up`. `standby/` serves running programs while no switch is up. Commands reach a switch through the package
-`control`. `router.py` is only a stub for released switches: the service router is `appswitch.router`.
+`control`.
 """

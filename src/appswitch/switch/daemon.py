@@ -1,7 +1,8 @@
 """The entry point with which a keeper executes its replacement, for a restart or an upgrade.
 
-It runs `from appswitch.switch import daemon; daemon.succeed(fd)` in a new interpreter, also in the previous release, so
-this name cannot change. Like `appswitch up`, it starts a program, and so names the product's assembly. No module imports it.
+It runs `from appswitch.switch import daemon; daemon.succeed(fd)` in a new interpreter. The previous release does the
+same, so this module keeps its name. Like `appswitch up`, it starts a program, and so names the product's assembly. No
+module imports it.
 """
 
 import os
@@ -9,7 +10,7 @@ import sys
 from importlib import import_module
 
 from appswitch.installation import interpreter
-from appswitch.switch import startup
+lazy from appswitch.switch import startup  # not before the user's variables are out of the way
 
 
 def succeed(memory: int) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
+from appswitch import previous_release
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import program_processes
 from appswitch.model import derived_names
@@ -25,6 +26,7 @@ from appswitch.model.options.exposure import Exposure, PublishedSocket
 from appswitch.model.options.publication import GatewayPort, Publication
 from appswitch.model.sandbox import layout
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
+from appswitch.release import NUMBER
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.program_request import ProgramRequest
 from appswitch.switch.user_limits import PER_USER
@@ -35,6 +37,11 @@ from appswitch.trap.options import ProgramOptions
 
 #: The key in `ProgramEntry.fds` of the socket to the program's signal tracer.
 SIGNAL_TRACER = "signal_tracer"
+#: The fields of a `ProgramEntry` that are saved as they are. One that a document lacks keeps its default.
+_PLAIN_FIELDS = (
+    *("worker", "device", "fenced", "hostname", "own_address", "chose_egress", "interrupted_call", "seccomp_filters"),
+    *("release", "was_denied_ring", "proxy_password", "profile", "profile_user", "sandbox_folder"),
+)
 
 
 class Diags(NamedTuple):
@@ -78,8 +85,10 @@ class ProgramEntry:
     chose_egress: bool = False
     #: With `--restart-calls auto`, the name of the first call that a signal has made fail.
     interrupted_call: str | None = None
-    #: How many seccomp filters it had at its start. For a program that 0.8.0 or earlier has started, this is 1.
+    #: How many seccomp filters it had at its start.
     seccomp_filters: int = 1
+    #: The number of the release that has started it. Its filters and tracers remain that release's.
+    release: int = NUMBER
     #: Whether `appswitch debug` runs for it. This is not saved, because that command asks the next supervisor again.
     is_tracing_paused: bool = field(default=False, compare=False, repr=False)
     #: Whether it has asked for an io_uring without `--io-uring`.
@@ -162,30 +171,17 @@ class ProgramEntry:
     def document(self) -> dict[str, Any]:
         """Return everything except the descriptors themselves, for the next supervisor."""
         name, vip, tags = self.identity.name, self.identity.vip, self.identity.tags
-        return {
+        return {key: getattr(self, key) for key in _PLAIN_FIELDS} | {
             "identity": [name, vip.hex(), tags, self.identity.uid, self.identity.named, self.identity.derived],
             "options": self.options.message(),
             "argv": self.argv,
             "pid": self.pid,
             "since": self.since,
-            "worker": self.worker,
             "fds": {kind: len(fds) for kind, fds in self.fds.items()},
-            "device": self.device,
             "places": self.places,
-            "fenced": self.fenced,
-            "hostname": self.hostname,
             "instance_address": self.instance_address.hex(),
             "hostname_address": self.hostname_address.hex(),
-            "own_address": self.own_address,
             "container": self.container,
-            "chose_egress": self.chose_egress,
-            "interrupted_call": self.interrupted_call,
-            "seccomp_filters": self.seccomp_filters,
-            "was_denied_ring": self.was_denied_ring,
-            "proxy_password": self.proxy_password,
-            "profile": self.profile,
-            "profile_user": self.profile_user,
-            "sandbox_folder": self.sandbox_folder,
         }
 
     def stored_item(self) -> StoredItem:
@@ -198,20 +194,12 @@ class ProgramEntry:
         identity = Identity(name, bytes.fromhex(vip), tuple((key, value) for key, value in tags), uid, named, derived)
         options = ProgramOptions.from_message(document["options"])
         entry = cls(number, identity, options, tuple(document["argv"]), document["pid"], True, document["since"])
-        entry.worker, entry.device = document["worker"], document["device"]
-        entry.fenced, entry.hostname = document.get("fenced", ""), document.get("hostname")
+        entry.release = previous_release.NUMBER  # unless the document has it
+        for name in document.keys() & _PLAIN_FIELDS:
+            setattr(entry, name, document[name])
         entry.instance_address = bytes.fromhex(document.get("instance_address", ""))
         entry.hostname_address = bytes.fromhex(document.get("hostname_address", ""))
-        entry.own_address = document.get("own_address", "")
         entry.container = Container.from_document(document["container"]) if document.get("container") else None
-        entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
-        entry.interrupted_call = document.get("interrupted_call")
-        entry.seccomp_filters = document.get("seccomp_filters", 1)
-        entry.was_denied_ring = document.get("was_denied_ring", False)
-        entry.proxy_password = document.get("proxy_password", "")
-        entry.profile = document.get("profile", "")
-        entry.profile_user = document.get("profile_user", uid)
-        entry.sandbox_folder = document.get("sandbox_folder", "")
         entry.places = [PublishedSocket(*place) for place in document["places"]]
         rest = iter(fds)
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}

@@ -31,7 +31,7 @@ Row = dict[str, Any]
 
 #: The fields of a program's record that are saved.
 _SAVED_FIELDS = ("pid", "uid", "name", "vip", "tags", "argv", "since")
-#: Its engine's network namespace, its ID, and whether it is in a pod. Versions up to 0.3.0 lack some of them.
+#: Its engine's network namespace, its ID, and whether it is in a pod. A stored list may lack some of them.
 _CONTAINER_FIELDS = ("sandbox", "container", "pod")
 REMEDY = "runs without network, because its switch has stopped: restart it"
 

@@ -30,7 +30,7 @@ def unavailable_reason() -> str | None:
         return reason
     try:
         importlib.import_module(MODULE).verify()
-    except (ImportError, AttributeError) as error:  # the core of an earlier release lacks the function
+    except ImportError as error:
         return _CANNOT_LOAD.format(error)
     return None
 

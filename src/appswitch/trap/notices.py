@@ -54,7 +54,7 @@ class Notices:
             return
         if app_tags.MANAGED in tags and app_tags.FILE in tags:
             run_dir = os.path.dirname(self._table.directory)
-            with suppress(OSError):  # the runner was killed, or is of 0.3.0 or older
+            with suppress(OSError):  # the runner was killed
                 notices.send(run_dir, identity.uid, tags[app_tags.FILE], record["pid"], text)
                 return
         if self._writers[identity.uid] < MAX_WRITERS:

@@ -15,8 +15,6 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.text.annotated import fields_of, from_json, to_json
 
 AUTO, TCP, UNIX, NO_UNIX = TRANSPORTS = ProgramSpec.transport.choices
-#: Releases up to 0.7.0 write this in place of `auto` into the rows of some listeners. It means the same.
-_AUTO_TCP = "auto-tcp"
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
 SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
 ALWAYS, NEVER = ProgramSpec.restart_calls.choices[1:]
@@ -26,11 +24,6 @@ def unix_is_wanted(client_transport: str, service_transport: str) -> bool:
     """Return whether a connection on this host should use a Unix pair: one side asks for it, and neither forbids it."""
     requested = {client_transport, service_transport}
     return UNIX in requested and requested.isdisjoint((TCP, NO_UNIX, KERNEL_LISTENER))
-
-
-def requested_transport(service_transport: str) -> str:
-    """Return the `--transport` that a row's transport stands for."""
-    return AUTO if service_transport == _AUTO_TCP else service_transport
 
 
 def may_dial_gates(transport: str, egress: str, has_allow_list: bool, is_sandboxed: bool) -> bool:
@@ -76,7 +69,6 @@ class ProgramOptions:
     host_port: HostPorts = ()
     egress_allow: str = ""
     egress_audit: bool = False
-    #: A program of version 0.4.0 or older is never traced, because its filter does not report its debuggers.
     restart_calls: str = NEVER
     exclusive_ports: bool = False
     proxies: Proxies = NO_PROXIES
@@ -113,7 +105,7 @@ class ProgramOptions:
 
     @property
     def listener_transport(self) -> str:
-        """The transport in its listeners' rows. For a server, `no-unix` is `tcp`, which released hosts know too."""
+        """The transport in its listeners' rows. For a server, `no-unix` is `tcp`."""
         return TCP if self.transport == NO_UNIX else self.transport
 
     def linked(self, name: str) -> str:
@@ -128,13 +120,9 @@ class ProgramOptions:
         return frozenset((*exposed, *opened, *published))
 
     def message(self) -> dict[str, Any]:
-        """Encode the options for a worker. Fields that an earlier release may lack are omitted at their default."""
+        """Encode the options for a worker and for the table. Those that have their defaults are omitted."""
         values = {name: getattr(self, name) for name in fields_of(ProgramOptions)}
-        return {
-            name: to_json(value)
-            for name, value in values.items()
-            if name in _FIELDS_OF_0_2 or value != getattr(_DEFAULTS, name)
-        }
+        return {name: to_json(value) for name, value in values.items() if value != getattr(_DEFAULTS, name)}
 
     @classmethod
     def from_message(cls, message: dict[str, Any]) -> ProgramOptions:
@@ -143,10 +131,6 @@ class ProgramOptions:
 
 
 _DEFAULTS = ProgramOptions()
-_FIELDS_OF_0_2 = (
-    *("transport", "balance", "egress", "wait_for", "wait_timeout", "expose"),
-    *("weight", "health", "publish", "at"),
-)
 
 
 @dataclass(frozen=True, slots=True)

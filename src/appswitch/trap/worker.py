@@ -192,7 +192,7 @@ class Worker:
         self.background: Final[dict[int, Background]] = {}  # by the cookie of the placeholder
         #: For each connect that an injected fault holds, by cookie: the fault's ID, and the time of the release.
         self.fault_holds: Final[dict[int, tuple[int, float]]] = {}
-        #: Whether that includes the previous worker's. It does not after a crash, or after a release up to 0.5.0.
+        #: Whether that includes the previous worker's. It does not after a crash.
         self.has_inherited_holds = False
         # Unfinished connects to other hosts: first those that the C extension runs, then those that Python runs.
         self.handshakes: Final = Handshakes(

@@ -17,12 +17,11 @@ sys.path.insert(0, sys.argv[1])
 
 from appswitch.cli import main
 
-#: Versions up to 0.5.0 have their commands directly in cli/.
-PACKAGE = "appswitch.cli.commands" if hasattr(main, "commands") else "appswitch.cli"
+PACKAGE = "appswitch.cli.commands"
 
 
 def accepted_options(found: Any) -> Any:
-    """Return the options of a command and its subcommands. In released versions, subcommands have none of their own."""
+    """Return the options of a command and its subcommands."""
     return getattr(found, "accepted_options", found.options)
 
 
@@ -32,9 +31,7 @@ def command(name: str) -> dict[str, Any]:
     for option in accepted_options(found):
         options[option.name] = {key: getattr(option, key) for key in ("many", "short", "optional", "choices")}
         options[option.name]["value"] = bool(option.metavar)
-    # Released versions call these two attributes `words` and `wrong`.
-    words, wrong = (found.words, found.wrong) if hasattr(found, "words") else (found.takes_args, found.usage_exit_code)
-    return {"options": options, "words": words, "wrong": wrong, "mixed": found.mixed}
+    return {"options": options, "words": found.takes_args, "wrong": found.usage_exit_code, "mixed": found.mixed}
 
 
 def variables(settings: list[str]) -> list[str]:

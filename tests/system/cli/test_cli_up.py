@@ -6,13 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli.checks import HostFacts, host
-from appswitch.control.paths import RunDir
 from support import modes
 from support.command import installed_command
 from support.modes import Person
 from support.program import DEADLINE
-from support.released import Versions, use
 from support.switch import Switch
 from system.service.loads import cluster_of_one
 
@@ -56,40 +53,6 @@ def test_a_clusters_flags_are_not_ignored_silently_outside_one(new_switch: New, 
         assert "ignoring --node-name, because" in switch.control("up", *flags).stderr
     for words in ([], [*cluster_of_one(), *flags], flags):
         assert switch.control("up", *words).stderr == ""
-
-
-@pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
-def test_a_released_switch(
-    new_switch: New, appswitch_command: Command, public: Path, tmp_path: Path, version: str
-) -> None:
-    versions, file = Versions(appswitch_command, public, version), tmp_path / "settings.toml"
-    switch = with_file(new_switch, file, "per-user = 5\n")
-    use(switch, versions.released)
-    switch.up(*cluster_of_one(), "--share", "db-*")
-    use(switch, versions.today)
-    run = ["run", "--name=a", "--health=tcp", "--hostname", "--weight=2", "--expose=9443:80", "--at=gateways", "true"]
-    if version == "0.1.0":
-        assert "does not support --hostname, --at, --weight, --health: run" in refusal(switch, *run, status=125)
-        assert "up --upgrade" in refusal(switch, "drain", "--host", ".")
-    else:
-        switch.cli(*run)
-        switch.cli("drain", "--host", ".")
-    facts = HostFacts(modes.MYSELF.uid, RunDir(str(switch.run_dir)), None, switch.ask("status"), [], [])
-    [note] = [finding for finding in host.switch(facts) if finding.fix == "`appswitch up --upgrade`"]
-    assert note.text.startswith(f"{version} is up")
-
-    switch.up()
-    assert "`appswitch down`" in refusal(switch, "up", "--upgrade", "--gateway", "127.0.0.1")
-    file.write_text("per-user = 6\n")
-    assert f"version {version}, which cannot confirm --per-user" in refusal(switch, "up")
-    done = switch.control("up", "--upgrade", status=1)
-    assert "now runs version" in done.stdout
-    assert "it has --per-user 5" in done.stderr
-    switch.cli(*run)
-    switch.cli("down", "--force")
-    said = switch.cli("up")
-    assert "Restored from the last start: --share db-* (" in said
-    assert ("still drained" in said) == (version == "0.2.0")
 
 
 def test_a_unit_restores_flags_but_not_a_variable_that_it_no_longer_sets(new_switch: New) -> None:

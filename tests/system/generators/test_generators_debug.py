@@ -12,7 +12,6 @@ import pytest
 
 from appswitch.linux.arch import NR
 from appswitch.linux.process import procfs
-from support import released
 from support.constants import environment_with
 from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.needs import need, sandboxes
@@ -177,18 +176,3 @@ def test_the_pause_outlasts_the_timeout_of_other_clients(appswitch_command: Comm
         TracedFork(switch, changing, name="paused")
         switch.control("debug", "paused", "--", "sleep", "3", status=0)
         assert switch.cli("logs").count("is not traced while it is debugged") == 1
-
-
-def test_a_tracer_of_the_last_release_leaves_too(appswitch_command: Command, public: Path, changing: Path) -> None:
-    with closing(Switch(MODES[1], appswitch_command)) as switch:
-        released.use(switch, released.Versions(appswitch_command, public, "0.8.0").released)
-        switch.up()
-        fork = TracedFork(switch, changing, "drop", name="old")
-        fork.answer()
-        released.use(switch, appswitch_command)
-        assert "too old for this command" in switch.control("debug", "old", status=1).stderr
-        switch.up("--upgrade")
-        assert "has not been released" in traced_in(switch, "old")[fork.pid]
-        assert fork.do("call") == "0"
-        switch.control("debug", "old", "--", *gdb(fork.parent), status=0)
-        wait_until(lambda: list(traced_in(switch, "old")) == [fork.parent], switch.describe)

@@ -19,7 +19,6 @@ from appswitch.switch.supervisor.control import MAX_CLOSERS_PER_USER
 from appswitch.switch.supervisor.programs.descriptors import _COUNTS
 from support.modes import MODES, MYSELF, ORDINARY, Person
 from support.program import wait_until
-from support.released import Versions, use
 from support.switch import Switch
 from system.generators.signalling import pause
 from system.hostile.hanging import HangingFiles, lingering_socket
@@ -87,19 +86,8 @@ def allow_other() -> bool:
 
 
 @pytest.fixture
-def release(appswitch_command, public: Path) -> Versions:
-    return Versions(appswitch_command, public, "0.7.0")
-
-
-@pytest.fixture
-def first_command(request: pytest.FixtureRequest, appswitch_command):
-    """The command that starts the switch: today's, or with the parameter "released" that of 0.7.0."""
-    return request.getfixturevalue("release").released if hasattr(request, "param") else appswitch_command
-
-
-@pytest.fixture
-def shared(first_command, actor_file: Path, python: str, allow_other: bool) -> Iterator[SharedSwitch]:
-    with closing(Switch(MODES[2], first_command)) as switch, ExitStack() as actors:
+def shared(appswitch_command, actor_file: Path, python: str, allow_other: bool) -> Iterator[SharedSwitch]:
+    with closing(Switch(MODES[2], appswitch_command)) as switch, ExitStack() as actors:
         switch.up("--workers", "1")
         with closing(HangingFiles(ORDINARY, switch.base / "files", allow_other=allow_other)) as files:  # closed first
             yield SharedSwitch(switch, files, actor_file, python, actors)
@@ -115,16 +103,16 @@ def await_text(files: HangingFiles, name: str, text: str) -> None:
     wait_until(lambda: text in files.text(name), lambda: f"{text!r} in {files.text(name)!r}")
 
 
-def trace_while_hanging(shared: SharedSwitch, traced: Actor, restarts: int = 0) -> None:
+def trace_while_hanging(shared: SharedSwitch, traced: Actor) -> None:
     """Let a traced program make a call and exit while its trace hangs. No line is lost."""
     traced("listen(80)")
     await_text(shared.files, "trace", "listen(")
     shared.files.hang()
     traced("socket().getsockname()")
-    shared.assert_other_is_served(restarts)
+    shared.assert_other_is_served()
     traced.close()
     wait_until(lambda: shared.status()["programs"] == 1, lambda: "the program's removal")
-    shared.assert_other_is_served(restarts)
+    shared.assert_other_is_served()
     shared.files.recover()
     await_text(shared.files, "trace", "getsockname(")
 
@@ -133,24 +121,6 @@ def trace_while_hanging(shared: SharedSwitch, traced: Actor, restarts: int = 0) 
 @pytest.mark.parametrize("allow_other", [True, False])
 def test_a_hanging_trace_file(shared: SharedSwitch) -> None:
     trace_while_hanging(shared, shared.actor([f"--trace={shared.files.path('trace')}"]))
-
-
-@pytest.mark.same_without_core
-def test_a_hanging_trace_file_of_a_released_run(shared: SharedSwitch, release: Versions) -> None:
-    options = [f"--trace={shared.files.path('trace')}"]
-    trace_while_hanging(shared, shared.actor(options, before=[str(release.released(ORDINARY))]))
-
-
-@pytest.mark.same_without_core
-@pytest.mark.parametrize("first_command", ["released"], indirect=True)
-@pytest.mark.parametrize("way", ["upgrade", "adoption"])
-def test_a_hanging_trace_file_from_a_released_switch(shared: SharedSwitch, release: Versions, way: str) -> None:
-    traced, switch = shared.actor([f"--trace={shared.files.path('trace')}"]), shared.switch
-    if way == "adoption":
-        switch.cli("down", "--force")
-    use(switch, release.today)
-    switch.up("--workers", "1", *(["--upgrade"] if way == "upgrade" else []))
-    trace_while_hanging(shared, traced, shared.status()["restarts"])
 
 
 @pytest.mark.same_without_core
@@ -186,7 +156,7 @@ def test_a_stall_in_a_timer_has_a_culprit(shared: SharedSwitch, hostile: Callabl
 
 @pytest.mark.same_without_core
 def test_a_hanging_file_in_place_of_each_descriptor_of_a_program(shared: SharedSwitch, handing: list[str]) -> None:
-    kinds = [kind for kind in _COUNTS if kind != "trace"]
+    kinds = list(_COUNTS)
     answers = shared.hand_over(handing, "kinds", *kinds)
     assert [answer.split()[0] for answer in answers if "are malformed" in answer or "are not in" in answer] == kinds
     shared.assert_other_is_served()

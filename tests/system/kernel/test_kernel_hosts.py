@@ -241,10 +241,9 @@ def test_an_abandoned_connect_is_no_failure_of_the_backend(pair, kernel_on, udp_
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
-def test_released_hosts(hosts, kernel_on, udp_on, appswitch_command, public, version):
+def test_a_host_of_the_previous_release(hosts, kernel_on, udp_on, appswitch_command, public):
     old, new = lab = hosts(2)
-    use(old, Versions(appswitch_command, public, version).released)
+    use(old, Versions(appswitch_command, public).released)
     lab.up("--workers", "1")
     there, here = udp_on(old, "old"), kernel_on(new, "new")
     for actor in (there, here):

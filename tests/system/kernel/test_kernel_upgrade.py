@@ -8,9 +8,9 @@ from system.kernel.using import need_hooks, transport
 pytestmark = pytest.mark.extended
 
 
-def test_old_programs_keep_working_and_new_ones_get_new_hooks(hosts, kernel_on, appswitch_command, public):
+def test_old_programs_keep_working_and_share_their_hooks_with_new_ones(hosts, kernel_on, appswitch_command, public):
     need_hooks()
-    versions = Versions(appswitch_command, public, "0.3.0")
+    versions = Versions(appswitch_command, public)
     versions.build_hooks()
     [host] = hosts(1)
     use(host, versions.released)

@@ -12,7 +12,6 @@ import pytest
 from appswitch.linux.process import closing, procfs
 from appswitch.trap import ring_creators
 from support.program import wait_until
-from support.released import Versions, use
 from system.kernel.using import KERNEL, need_hooks
 from system.rings.using import OPTION, SOURCES, with_rings
 from system.service.acting import start_actor
@@ -242,17 +241,6 @@ def test_a_signal_between_installation_and_answer_leaks_no_ring(switch, actor_fi
     wait_until(signal_before_the_answer, lambda: "a signal before the answer")
     assert program("count_rings()") == 0
     program.close()
-
-
-@pytest.mark.security
-def test_a_released_switch_refuses_the_option_until_it_is_upgraded(new_switch, appswitch_command, public):
-    switch, versions = new_switch(), Versions(appswitch_command, public, "0.7.0")
-    use(switch, versions.released)
-    switch.up()
-    use(switch, versions.today)
-    assert OPTION in switch.check(["true"], options=[OPTION], status=125).stderr
-    switch.cli("up", "--upgrade")
-    switch.check(["true"], options=[OPTION], status=0)
 
 
 @pytest.mark.extended

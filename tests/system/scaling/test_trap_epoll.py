@@ -12,7 +12,7 @@ import pytest
 
 from appswitch.linux.process import procfs
 from appswitch.linux.process.program_processes import status_numbers
-from support import modes, released
+from support import modes
 from support.needs import need
 from support.program import Program, wait_until
 from support.switch import Switch
@@ -177,19 +177,3 @@ def test_nginx_gets_the_trap_by_itself_and_survives_its_signals(switch: Switch) 
     proxy.send_signal(signal.SIGQUIT)
     assert proxy.wait() == 0
     assert "failed" not in proxy.errors()
-
-
-@pytest.mark.extended
-def test_a_released_switch_refuses_the_option_and_still_runs_nginx(
-    new_switch: Callable[..., Switch], appswitch_command: released.Command, public: Path
-) -> None:
-    versions, switch = released.Versions(appswitch_command, public, "0.7.0"), new_switch()
-    released.use(switch, versions.released)
-    switch.up()
-    released.use(switch, versions.today)
-    assert TRAP in switch.check(["true"], options=[TRAP], status=125).stderr
-    start_nginx(switch, "before", "return 200;", "--restart-calls=always")
-    switch.up("--upgrade")
-    start_nginx(switch, "after", "proxy_pass http://before;")
-    assert (has_trap(switch, "before"), has_trap(switch, "after")) == (False, True)
-    switch.check(["curl", "-sSf", "http://after/"], status=0)

@@ -148,10 +148,10 @@ def test_a_hanging_mount_does_not_stop_the_renewal(host, timeout, neighbour):
             host.wait_log(f"in process {hanging.pid}: 'its files did not answer within 3 seconds'")
 
 
-@pytest.mark.parametrize("release", ["today", "0.6.0"])
+@pytest.mark.parametrize("release", ["today", "previous"])
 def test_the_hosts_files_are_followed_in_each_kind_of_program(host, appswitch_command, public, release):
     if release != "today":
-        versions = Versions(appswitch_command, public, release)
+        versions = Versions(appswitch_command, public)
         versions.build_hooks()
         use(host, versions.released)
     host.up()

@@ -12,9 +12,7 @@ from appswitch.control.paths import RunDir
 from appswitch.table.store import Table
 from appswitch.trap.listeners.listeners import SWEEP_AFTER
 from support import modes
-from support.needs import RELEASES
 from support.program import wait_until
-from support.released import Versions, use
 from support.switch import Switch
 from system.service.acting import start_actor
 from system.service.exposing import come, one_mode, port, until_free
@@ -88,26 +86,6 @@ def test_the_advice_frees_the_port_of_an_application(switch, python, port, is_op
         follow_advice(switch, "shop/web", port)
     finally:
         switch.control("app", "down", user=user)
-
-
-@pytest.mark.extended
-@one_mode
-@pytest.mark.parametrize("release", RELEASES)
-def test_an_upgrade_protects_the_ports_of_a_release(mode, appswitch_command, public, actor_file, python, port, release):
-    versions = Versions(appswitch_command, public, release)
-    with closing(Switch(mode, versions.released)) as switch:
-        switch.up()
-        options = [f"--expose={port}:80"]
-        with closing(start_actor(switch, actor_file.parent, python, "web", options=options)) as server:
-            server("listener = listen(80)")
-            keeper = status(switch)[0]["keeper"]
-            assert (keeper in named_on_host(port)) == (release < "0.6.0")  # later releases protect their own ports
-            use(switch, versions.today)
-            switch.cli("up", "--upgrade")
-            assert serves(switch, server, port)
-            kill_port(switch, port, signal.SIGKILL)
-            assert serves(switch, server, port)
-            follow_advice(switch, "web", port)
 
 
 @pytest.mark.extended

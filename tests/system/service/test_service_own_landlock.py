@@ -109,14 +109,18 @@ def test_an_unknown_right_gives_one_warning(new_switch, python, actor_file):
     assert count_warnings("assert _libc.syscall(444, struct.pack('QQ', 0, 1 << 60), 16, 0, 0) < 0") == 0
 
 
-def test_rules_survive_an_upgrade_from_the_earlier_format(mode, appswitch_command, public, actor_file, python):
-    versions = Versions(appswitch_command, public, "0.5.0")
+def test_rules_survive_an_upgrade_from_the_previous_release(mode, appswitch_command, public, actor_file, python):
+    versions = Versions(appswitch_command, public)
     with closing(Switch(mode, versions.released)) as switch:
         switch.up()
-        use(switch, versions.today)  # today's `run` must trap only the calls that this switch knows
         with closing(start_actor(switch, actor_file.parent, python, None)) as program:
             prepared(program)("restrict(ports=[91])")
+            use(switch, versions.today)
             switch.cli("up", "--upgrade")
+            assert program("denied_calls()") == DENIED["CONNECT_TCP"]
+        use(switch, versions.released)  # its `run` traps Landlock's calls only if the switch says so
+        with closing(start_actor(switch, actor_file.parent, python, None)) as program:
+            prepared(program)("restrict(ports=[91])")
             assert program("denied_calls()") == DENIED["CONNECT_TCP"]
 
 

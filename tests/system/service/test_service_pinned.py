@@ -1,7 +1,6 @@
 """A switch and an application's runner stay on their version after their installation has changed."""
 
 import os
-import shutil
 import signal
 import tempfile
 from pathlib import Path
@@ -236,39 +235,6 @@ def test_a_crashed_part_restarts_after_a_move(switch, installation, appswitch_co
     wait_until(lambda: shop.wait_state("job", "ready")["pid"] != crashed, switch.describe)
     shop.app("restart")
     assert shop.runner() == runner
-
-
-@one_mode
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root's runner has this fault")
-@pytest.mark.parametrize(
-    "command",
-    [
-        "restart",
-        "restart job",
-        "up -d",
-    ],
-)
-def test_a_released_runner_without_its_installation_is_replaced(
-    switch, installation, appswitch_command, folder_on, tmp_path, command
-):
-    needs.released(tmp_path / "released", "0.5.0")
-    shutil.rmtree(installation.packages / "appswitch")
-    shutil.move(tmp_path / "released/src/appswitch", installation.packages)
-    part = 'run = "sleep 999"\nready = "start"\n'
-    shop = folder_on(switch, "shop", f"[job]\n{part}[other]\n{part}")
-    shop.write("chosen.env", "CHOSEN=yes")
-    use(switch, installation.command)
-    shop.app("up", "-d", "--env-file", "chosen.env")
-    use(switch, appswitch_command)
-    installation.move()
-    if command == "up -d":
-        os.kill(shop.ps()["job"]["pid"], signal.SIGKILL)
-        shop.wait_state("job", "failed")
-    said = shop.app(*command.split()).stderr
-    assert "the installation of AppSwitch that started it is gone" in said
-    assert "Traceback" not in said
-    assert [row["state"] for row in shop.ps().values()] == ["ready", "ready"]
-    assert shop.app("run", "--", "printenv", "CHOSEN").stdout == "yes\n"
 
 
 def server_state(shop):

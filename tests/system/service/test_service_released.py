@@ -1,10 +1,9 @@
-"""What worked with the released version works with today's: beside it, in its place, and with its commands."""
+"""What worked with the previous release works with today's: beside it, in its place, and with its commands."""
 
 import json
-import os
 import socket
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +12,6 @@ import pytest
 from appswitch.cluster.token import Token, encode
 from appswitch.model.options.program_spec import FIELDS
 from support import modes
-from support.needs import RELEASES
 from support.ports import quiet_ports
 from support.program import wait_until
 from support.released import Versions, keys, use
@@ -23,32 +21,48 @@ from system.service.loads import Loads, cluster_of_one, roles
 
 pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
-#: Words that commands with JSON need, besides `-o json`.
-_WORDS = {"config": ("show",), "inspect": ("shop",), "key": ("list",), "resolve": ("shop:80", "--tag", "group=1")}
+#: The listings whose JSON is compared.
+_LISTINGS = (
+    *("ps", "ps --connections", "services", "status", "members", "config show", "key list", "inspect shop"),
+    "resolve shop:80 --tag group=1",
+)
 #: Values of each setting that has no list of them.
 _VALUES = {
     "advertise": ["10.1.2.3"],
+    "egress-gateway": ["true"],
+    "egress-proxy": ["http://proxy.example:3128"],
+    "egress-proxy-password-file": ["/etc/proxy-password"],
+    "failover-grace": ["7s"],
+    "gateway": ["127.0.0.1"],
+    "gateway-allow": ["1000:web"],
+    "gateway-connections": ["100"],
     "gossip-port": ["7000"],
     "join": [encode(Token("0a1b2c3d", bytes(32), (("10.1.2.4", 7942),)))],
+    "metrics": ["127.0.0.1:9100"],
     "node-interface": ["127.0.0.1"],
     "node-name": ["one"],
+    "outside-address": ["10.9.1.1"],
     "per-user": ["12"],
     "port-range": ["40000-41000"],
+    "proxy-protocol": ["10.0.0.0/24"],
     "range": ["10.9.0.0/16"],
     "resolver": ["10.0.0.1", "10.0.0.2:54"],
+    "secure": ["false"],
     "serf": ["plain"],
     "serf-join": ["10.0.0.3", "10.0.0.4:7946"],
     "serf-port": ["7001"],
     "share": ["db-*", "web"],
     "socket-group": ["0"],
     "socket-mode": ["0660"],
+    "tunnel-mtu": ["1400"],
+    "tunnel-range": ["10.200.0.0/16"],
     "workers": ["3"],
 }
 
 
 @pytest.fixture
-def versions(appswitch_command: Callable[..., Path], public: Path, request: pytest.FixtureRequest) -> Versions:
-    return Versions(appswitch_command, public, getattr(request, "param", "0.1.0"))
+def versions(appswitch_command: Callable[..., Path], public: Path) -> Versions:
+    return Versions(appswitch_command, public)
 
 
 @pytest.fixture
@@ -148,42 +162,28 @@ def _call_of(pid: int) -> str:
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(
-    ("mode", "versions", "workers"),
-    # With several workers, 0.2.0 itself loses the addresses of open connections under load.
-    [
-        *((mode, "0.1.0", "2") for mode in modes.possible()[:2]),
-        (modes.possible()[0], "0.2.0", "1"),
-    ],
-    indirect=["versions"],
-    ids=str,
-)
+@pytest.mark.parametrize("mode", modes.possible()[:2], ids=str)
 def test_upgraded_under_load(
     new_switch: Callable[..., Switch],
     versions: Versions,
     start: Callable[..., Actor],
     python: str,
     public: Path,
-    workers: str,
 ) -> None:
-    switch, fresh = new_switch(env={"APPSWITCH_WORKERS": workers}), new_switch()
+    switch, fresh = new_switch(env={"APPSWITCH_WORKERS": "2"}), new_switch()
     use(switch, versions.released)
     for each in (switch, fresh):
-        each.up("--workers", workers, *cluster_of_one())
+        each.up("--workers", "2", *cluster_of_one())
     with closing(Loads(switch, python, public, like=fresh)) as loads, closing(Shop(switch, start)) as shop:
         known, before = shop.identities(), roles(switch)
         use(switch, versions.today)
-        # 0.1.0 allows the new keeper 15 s to start, but does not raise its priority over that of the busy workers.
-        with suppress(OSError):
-            os.setpriority(os.PRIO_PROCESS, before["keeper"], -10)
-            Path(f"/proc/{before['keeper']}/autogroup").write_text("-10")
         with loads.at_full_speed():
             switch.control("up", "--upgrade", status=0)
         after = roles(switch)
         assert {role for role in before if before[role] == after[role]} == {"keeper"}
         shop.go_on()
         assert shop.identities() == known
-        # The released version would take a byte of ours for the program's.
+        # There is no live downgrade.
         use(switch, versions.released)
         refused = switch.control("up", "--upgrade")
         assert (refused.returncode, roles(switch)) == (1, after)
@@ -193,36 +193,32 @@ def test_upgraded_under_load(
         loads.finish()
 
 
-def documents(switch: Switch, commands: dict[str, Any]) -> dict[str, set[str]]:
+def documents(switch: Switch) -> dict[str, set[str]]:
     """The keys of all that is told as JSON."""
-    lines = [(name, *_WORDS.get(name, ())) for name, found in commands.items() if "--output" in found["options"]]
-    lines.append(("ps", "--connections"))
-    found = {" ".join(line): keys(switch.cli(*line, "-o", "json")) for line in lines}
+    found = {line: keys(switch.cli(*line.split(), "-o", "json")) for line in _LISTINGS}
     assert all(found.values()), f"nothing to see in {found}"
     return found
 
 
-@pytest.mark.extended
 @pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str)
 def test_commands_of_one_version_and_a_switch_of_the_other(
     new_switch: Callable[..., Switch], versions: Versions, start: Callable[..., Actor]
 ) -> None:
     switch = new_switch()
-    commands = versions.play([], released=True)["commands"]
     use(switch, versions.released)
     switch.up(*cluster_of_one())
     with closing(Shop(switch, start)) as first:
-        known = documents(switch, commands)
+        known = documents(switch)
         use(switch, versions.today)
         with closing(Shop(switch, start, "newer")) as second:
-            documents(switch, commands)
+            documents(switch)
             assert "already up" in switch.cli("up")
             assert switch.control("down").returncode == 1
             switch.control("up", "--upgrade", status=0)
-            for line, found in documents(switch, commands).items():
+            for line, found in documents(switch).items():
                 assert known[line] <= found, f"{line}: {known[line] - found} are gone"
             use(switch, versions.released)
-            documents(switch, commands)
+            documents(switch)
             with closing(Shop(switch, start, "older")) as third:
                 for shop in (first, second, third):
                     shop.go_on()
@@ -244,10 +240,9 @@ def test_command_line(versions: Versions, tmp_path: Path) -> None:
     offered = versions.play([], released=True)
     nowhere = {"APPSWITCH_RUN_DIR": str(tmp_path / "run"), "HOME": str(tmp_path)}
     lines = [["--version"], ["--help"], [], ["no-such-command"], ["run", "--", "no-such-program"], ["run", "--", "/"]]
+    lines += [line.split() for line in _LISTINGS]
     for name in offered["commands"]:
         lines += [[name, "--help"], [name, "--no-such-option"], [name, "--run-dir"]]
-        if name not in ("run", "up"):  # which would start a switch
-            lines += [[name], [name, *_WORDS.get(name, ("word",))]]
     steps = [{"argv": line, "env": nowhere} for line in lines]
     # Values that are none, by a flag and in the environment; there is no such interface, so that no switch starts.
     for name in set(offered["settings"]) - {"share", "node-interface"}:
@@ -279,7 +274,8 @@ def test_settings(versions: Versions, tmp_path: Path) -> None:
     values = {
         name: _VALUES[name] if name in _VALUES else options[f"--{name}"]["choices"][:1] for name in offered["settings"]
     }
-    flags = [f"--{name}={word}" for name, words in values.items() for word in words]
+    assert [name for name, words in values.items() if not words] == []
+    flags = [f"--{name}={word}" for name, words in values.items() if options[f"--{name}"]["value"] for word in words]
     file = tmp_path / "appswitch.toml"
     lines = [
         f"{name} = {json.dumps(words) if options[f'--{name}']['many'] else in_toml(words[0])}"
@@ -301,13 +297,12 @@ def test_settings(versions: Versions, tmp_path: Path) -> None:
     for was, found in zip(old, new, strict=True):
         assert (was["code"], was["err"]) == (found["code"], found["err"]) == (0, "")
         known = {row["name"]: row for row in json.loads(found["out"])}
-        assert [known[row["name"]] for row in json.loads(was["out"])] == json.loads(was["out"])
+        given = [row for row in json.loads(was["out"]) if row["from"] != "default"]
+        assert [known[row["name"]] for row in given] == given
 
 
-@pytest.mark.parametrize("versions", RELEASES, indirect=True)
-def test_each_option_names_the_release_that_introduced_it(versions: Versions, request: pytest.FixtureRequest) -> None:
-    release = request.node.callspec.params["versions"]
+@pytest.mark.security
+def test_the_previous_release_knows_every_option_of_run(versions: Versions) -> None:
+    """Its switch would ignore a new one. So `run` must refuse that for it, and this test must then show so."""
     offered = versions.play([], released=True)["commands"]["run"]["options"]
-    assert {field.flag for field in FIELDS if field.flag in offered} == {
-        field.flag for field in FIELDS if field.since <= release
-    }
+    assert [field.flag for field in FIELDS if field.flag not in offered] == []

@@ -2,9 +2,8 @@
 
 import pytest
 
-from support import modes, released
+from support import modes
 from support.program import wait_until
-from system.service.acting import start_actor
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)]
 
@@ -43,39 +42,6 @@ def test_a_health_check_has_the_transport_of_its_program(own_actor, kind):
     server = own_actor("web", options=["--transport", kind, "--health", "tcp", "--health-interval", "0.2"])
     server("listener = listen(80); first, _ = take(listener); second, _ = take(listener)")
     assert hangs_up(server, "first") == (kind == "unix")
-
-
-@pytest.mark.parametrize("release", ["0.8.0"])
-def test_no_unix_is_tcp_under_a_released_switch(new_switch, appswitch_command, public, actor_file, python, release):
-    switch, versions = new_switch(), released.Versions(appswitch_command, public, release)
-    released.use(switch, versions.released)
-    switch.up("--transport", "unix")
-    released.use(switch, versions.today)
-    web = start_actor(switch, actor_file.parent, python, "web")
-    client = start_actor(switch, actor_file.parent, python, None, options=["--transport=no-unix"])
-    web("listener = listen(80)")
-    assert transport(switch, client, "web") == "tcp"
-    for actor in (web, client):
-        actor.close()
-
-
-@pytest.mark.parametrize("release", ["0.7.0"])
-def test_running_programs_get_tcp_after_an_upgrade(new_switch, appswitch_command, public, actor_file, python, release):
-    switch, versions = new_switch(), released.Versions(appswitch_command, public, release)
-    released.use(switch, versions.released)
-    switch.up()
-    web, fragile, client = (start_actor(switch, actor_file.parent, python, name) for name in ("web", "fragile", None))
-    web("listener = listen(80)")
-    fragile("import signal; signal.signal(signal.SIGPIPE, signal.SIG_DFL); listener = listen(80)")  # as `auto-tcp`
-    assert transport(switch, client, "fragile") == "tcp"
-    if switch.mode.switch_owner.uid == 0:  # for other users it depends on net.core.wmem_max
-        assert transport(switch, client, "web") == "unix"
-    released.use(switch, versions.today)
-    switch.up("--upgrade")
-    assert [transport(switch, client, name) for name in ("web", "fragile")] == ["tcp", "tcp"]
-    assert {row["transport"] for row in switch.ask("services")} == {"auto"}
-    for actor in (web, fragile, client):
-        actor.close()
 
 
 def test_connections_over_tcp_are_forgotten_when_they_are_closed(switch, own_actor):

@@ -3,14 +3,13 @@
 import os
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from appswitch.linux import features
-from support import modes, released
+from support import modes
 from support.needs import kernel_has_tcx
 from support.program import wait_until
 from support.switch import Switch
@@ -193,31 +192,6 @@ def test_big_sends_arrive(scene: Scene) -> None:
     client("[c.send(bytes([i]) * (30000 if i % 3 else 10)) for i in range(60)]")
     assert server("[s.recv(70000)[0] for _ in range(60)]") == list(range(60))
     assert scene.count("datagrams") == before
-
-
-@pytest.mark.extended
-def test_a_tun_device_from_before_an_upgrade_reaches_a_tap_device(
-    new_switch: Callable[..., Switch], appswitch_command: Any, public: Path, actor_file: Path, python: str
-) -> None:
-    switch = new_switch()
-    scene = Scene(switch, actor_file.parent, python)
-    released.use(switch, released.Versions(appswitch_command, public, "0.6.0").released)
-    switch.up()
-    released.use(switch, appswitch_command)
-    with closing(scene.actor("client")) as client:
-        switch.up("--upgrade")
-        with closing(scene.actor("server")) as server:
-            assert [bool(each("open('/sys/class/net/as0/address').read().strip()")) for each in (client, server)] == [
-                False,
-                True,
-            ]
-            server("s = udp(4000); echo(s)")
-            client("c = udp(); c.connect(('server', 4000))")
-            scene.establish(client)
-            # A long datagram from TUN needs the relay. The short ones follow it there, so that they stay in order.
-            before = scene.count("datagrams")
-            assert client("[len(talk(c, bytes(size))) for size in (30000, 10)]") == [30000, 10]
-            assert scene.count("datagrams") == before + 4
 
 
 def _none_seen(scene: Scene, client: Actor, server: Actor) -> bool:

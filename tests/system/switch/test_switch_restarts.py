@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.switch.backoff import MAX_CRASHES
-from support import modes, needs
+from support import modes
 from support.program import wait_until
 from support.released import Versions, use
 from support.switch import Switch
@@ -198,11 +198,10 @@ def test_disabled_features_stay_disabled_after_a_restart(new_switch: NewSwitch) 
     assert status(switch)["core"] == {"compiled": False, "reason": "APPSWITCH_WITHOUT names core"}
 
 
-@pytest.mark.parametrize("version", needs.RELEASES)
-def test_restart_works_after_an_upgrade_from_a_release(
-    new_switch: NewSwitch, appswitch_command, python: str, public: Path, version: str
+def test_restart_works_after_an_upgrade_from_the_previous_release(
+    new_switch: NewSwitch, appswitch_command, python: str, public: Path
 ) -> None:
-    switch, versions = new_switch(), Versions(appswitch_command, public, version)
+    switch, versions = new_switch(), Versions(appswitch_command, public)
     use(switch, versions.released)
     switch.up()
     serve(switch, python)

@@ -20,14 +20,10 @@ def test_every_listed_reader_exists() -> None:
 
 
 def test_each_reader_takes_its_version_from_the_list() -> None:
-    versioned = re.findall(r"^    .* \d\.\d\.\d +([A-Z_]+) +(.*)$", _LISTING, re.MULTILINE)
+    versioned = re.findall(r"^    .{25}.*?\b([A-Z_]{4,}) +(.*)$", _LISTING, re.MULTILINE)
     assert versioned
     for constant, readers in versioned:
         assert any(f"formats.{constant}" in (SOURCE / path).read_text() for path in _PATH.findall(readers)), constant
-
-
-def test_every_earlier_state_is_taken_over() -> None:
-    assert list(formats.EARLIER_STATES) == list(range(1, formats.STATE))
 
 
 def test_the_container_runtime_sends_the_listed_version() -> None:

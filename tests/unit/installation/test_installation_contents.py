@@ -18,7 +18,7 @@ RICH = ("rich.cells", "rich.console", "rich.table", "rich.text")
 @pytest.mark.parametrize(
     ("arguments", "pinned"),
     [
-        (["appswitch.switch.daemon,appswitch.assembly"], contents.SWITCH_MODULES),
+        (["appswitch.switch.startup,appswitch.assembly"], contents.SWITCH_MODULES),
         (["appswitch.cli.commands.app", *NOT_FOR_PARTS, *RICH], (*contents.RUN_MODULES, "rich")),
     ],
     ids=["switch", "runner"],

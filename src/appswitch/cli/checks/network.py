@@ -149,16 +149,13 @@ def _tunnel_findings(tunnels: dict[str, Row], own_mtu: int | None) -> Iterator[F
     failures: dict[str, tuple[Any, int]] = {}
     small_mtus = {}
     for host, state in tunnels.items():
-        if state.get("fault") in tunnel_health.FAILURES or state["state"] == "down":
-            failures[host] = state.get("fault"), state["port"]
+        if state.get("fault") in tunnel_health.FAILURES:
+            failures[host] = state["fault"], state["port"]
         elif own_mtu and (state["mtu"] or own_mtu) < own_mtu:
             small_mtus[host] = state["mtu"]
     for (failure, port), hosts in group_names(failures).items():
         subject = format_each(hosts)
-        if failure in tunnel_health.FAILURES:
-            yield from_message(PROBLEM, tunnel_health.describe(failure, subject, port, tunnels[hosts[0]]["address"]))
-        else:  # a switch of 0.3.0 does not know why
-            yield Finding(PROBLEM, f"the tunnel to {subject} is down", "run `appswitch up --upgrade` to learn why")
+        yield from_message(PROBLEM, tunnel_health.describe(failure, subject, port, tunnels[hosts[0]]["address"]))
     for mtu, hosts in group_names(small_mtus).items():
         yield Finding(OK, f"the path to {format_each(hosts)} carries only small packets, so its tunnel's MTU is {mtu}")
 

@@ -10,7 +10,7 @@ from appswitch.cli.output.formatting import Row, printable
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.control import sandbox_socket
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import ChangeAllowLists, GetAllowLists, ListPrograms
+from appswitch.control.requests import ChangeAllowLists, GetAllowLists
 from appswitch.launch import allow_list_file
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list, allow_list_changes
@@ -58,10 +58,7 @@ def _profiles(values: Values, result: Row) -> list[tuple[str, int | None]]:
     with connect_switch(values) as connection:
         if connection.uid != 0:  # a user's switch can claim anything
             return [(path, connection.uid) for path in paths]
-    if "profile_users" in result:
-        return list(zip(paths, result["profile_users"], strict=True))
-    users = {row["uid"] for row in ask(values, ListPrograms()) if row["id"] in result["programs"]}  # up to 0.7.0
-    return [(path, min(users) if len(users) == 1 else None) for path in paths]
+    return list(zip(paths, result["profile_users"], strict=True))
 
 
 def _show_lasting_change(profile_path: str, uid: int | None, entries: str, *, is_removal: bool, as_json: bool) -> None:

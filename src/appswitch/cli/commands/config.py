@@ -13,8 +13,8 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.switch.settings.spec import SETTINGS
 
-#: Only the table shows the defaults of these settings. In JSON they stay null, as in released versions.
-_NULL_DEFAULTS = {"egress", "egress-gateway", "gateway-connections", "per-user", "socket-mode", "workers"}
+#: The settings whose effective defaults are shown. Some of them depend on the host or on other settings.
+_COMPUTED_DEFAULTS = {"egress", "egress-gateway", "gateway-connections", "per-user", "socket-mode", "workers"}
 
 
 def _show(values: Values, _: list[str]) -> int:
@@ -32,14 +32,15 @@ def _show(values: Values, _: list[str]) -> int:
     if values.one("--run-dir"):
         run_dir_source = "flag --run-dir"
     entries: dict[str, tuple[object, str]] = {"run-dir": (str(run_dir), run_dir_source)}
+    effective = startup.with_host_defaults(config, uid).comparable()
     for setting, source in config.sources.items():
-        texts = config.given.get(setting, () if setting.key in _NULL_DEFAULTS else setting.default)
+        texts = config.given.get(
+            setting, effective[setting.key] if setting.key in _COMPUTED_DEFAULTS else setting.default
+        )
         visible = ["(a secret)" if setting.parser.is_secret(text) else text for text in texts]
         entries[setting.key] = (visible if setting.many else next(iter(visible), None), source.description)
     document = [{"name": key, "value": value, "from": source} for key, (value, source) in sorted(entries.items())]
-    effective = startup.with_host_defaults(config, uid).comparable()
-    defaults = {key: effective[key][0] for key in _NULL_DEFAULTS}
-    rows = [(key, value or defaults.get(key), source) for key, (value, source) in sorted(entries.items())]
+    rows = [(key, value, source) for key, (value, source) in sorted(entries.items())]
     return report(values, document, ("NAME", "VALUE", "FROM"), rows)
 
 

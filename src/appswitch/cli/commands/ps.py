@@ -8,7 +8,6 @@ from appswitch.cli.output.formatting import Row, age_since
 from appswitch.cli.output.listing import PART_CELLS, Columns
 from appswitch.cli.parsing.options import Command, Option, UsageError, Values
 from appswitch.control import listings
-from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListPrograms, ListServices
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import vip_behind
@@ -115,10 +114,7 @@ def _fetch_listeners(values: Values, text: str) -> list[Row]:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     if values.flag("--connections"):
         raise UsageError("--port and --connections are mutually exclusive")
-    rows = ask(values, ListPrograms(port=port))
-    if any("protocol" not in row for row in rows):  # 0.1.0 ignores the port, and lists its programs
-        raise SwitchError("the switch runs an older version without --port: try `appswitch up --upgrade`")
-    return listings.programs(rows)
+    return listings.programs(ask(values, ListPrograms(port=port)))
 
 
 COMMAND = Command(

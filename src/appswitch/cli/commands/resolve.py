@@ -28,8 +28,6 @@ def main(values: Values) -> int:
         if str(refusal).startswith("unknown name") and (hosts := _unreachable(values)):
             raise SwitchError(f"{refusal}; unreachable hosts may still have it: {_format_hosts(hosts)}") from None
         raise
-    if "unreachable_hosts" not in result:  # a switch up to 0.7.0
-        result["unreachable_hosts"] = _unreachable(values)
     ports = result["ports"]
     client = result["client"]
     unnamed = f"program {client['program']}" if client["program"] else "a program without a name"

@@ -2,7 +2,7 @@
 
 Confining means entering a network namespace and having network calls trapped, so that the switch answers them. The
 "generator" is the mechanism that traps them: seccomp, ptrace or kernel (BPF). Every start waits for this module's
-imports, so it uses no third-party package, and imports rarely needed modules late.
+imports, so it uses no third-party package, and imports rarely needed modules lazily.
 """
 
 import errno
@@ -91,7 +91,7 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
         _check_combinations(values)
         runner = _health_runner(spec)
         switch, registration = _register(values.one("--run-dir"), request, user)
-        for warning in registration.get("warnings", ()):
+        for warning in registration["warnings"]:
             warn(warning)
         with switch, ExitStack() as stack:
             environment = _inherited_environment(registration, values.one("--env-prefix") or "")
@@ -170,7 +170,7 @@ def _describe_proxies(request: RegisterProgram, password_path: str | None) -> No
 
 def _inherited_environment(registration: wire.Message, prefix: str) -> dict[bytes, bytes]:
     """Return this process's environment, without proxy variables if the switch uses a proxy for the program."""
-    if not registration.get("uses_proxy"):
+    if not registration["uses_proxy"]:
         return confine.inherited_environment()
 
     return run_proxy.without_variables(confine.inherited_environment(), prefix)
@@ -261,15 +261,13 @@ def _confine_and_attach(
         private_dir=os.path.join(os.path.dirname(registration["resolv_conf"]), "stats"),  # the switch's counter files
         source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
-        traps_debuggers=registration.get("traps_debuggers", False),  # up to 0.4.0, the call would fail
-        traps_landlock=registration.get("traps_landlock", False),  # likewise
-        traps_rulesets=registration.get("traps_rulesets", False),  # likewise, up to 0.6.0
-        traps_epoll=registration.get("traps_epoll", False),
+        traps_debuggers=registration["traps_debuggers"],
+        traps_epoll=registration["traps_epoll"],
         sandbox=spec.sandbox,
         allow_renames=spec.allow_renames,
         io_uring=spec.io_uring,
-        hostname_address=registration.get("hostname_address", ""),
-        mac=bytes.fromhex(registration.get("mac", "")),
+        hostname_address=registration["hostname_address"],
+        mac=bytes.fromhex(registration["mac"]),
     )
     trace_path = values.one("--trace")
     trace_fds = [] if trace_path is None else [_start_trace_writer(trace_path)]
@@ -287,7 +285,7 @@ def _confine_and_attach(
     }
     counts = handover.counts | {kind: len(fds) for kind, fds in further.items()}
     all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
-    peers = peer_names.find(registration.get("running_names", ()), os.environb.values())
+    peers = peer_names.find(registration["running_names"], os.environb.values())
     switch.request(AttachDescriptors(device=handover.device, fds=counts, peers=peers), all_fds)
 
 

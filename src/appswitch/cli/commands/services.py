@@ -29,7 +29,6 @@ COLUMNS = Columns(
     droppable="BALANCE BOUND ADDRESS PROGRAM AGE VIP PROTOCOL",
     computed={
         **PART_CELLS,
-        "STATE": lambda row: row.get("state", "up"),  # version 0.1.0 reports no state
         "PUBLISHED": _published,
         "AGE": lambda row: age(row["since_s"]),
         "REASON": lambda row: row.get("state_reason"),

@@ -92,18 +92,17 @@ def _pairs(rows: Sequence[tuple[str, object]], width: int) -> list[str]:
 
 
 def _overview_rows(status: Row, listeners: Sequence[Row]) -> Iterator[tuple[str, object]]:
-    """Yield the rows that describe the switch. Switches up to 0.3.0 omit some keys."""
+    """Yield the rows that describe the switch."""
     yield "programs", status["programs"]
     yield "services", _count_services(listeners, status["services"])
     yield from _cluster_rows(status["cluster"]) if status["cluster"] else [("cluster", "none")]
-    if gateway := status.get("gateway"):
+    if gateway := status["gateway"]:
         where = f" at {', '.join(gateway['addresses'])}; ports: {len(gateway['ports'])}" if gateway["addresses"] else ""
         yield "gateway", " and ".join(gateway["roles"]) + where
     yield "version", status["version"]
     yield "up for", age(status["uptime_s"])
     yield "run dir", status["run_dir"]
-    log = status.get("log", f"{status['run_dir']}/switch.log")
-    yield "log", log or "standard error, because it runs in the foreground"
+    yield "log", status["log"] or "standard error, because it runs in the foreground"
 
 
 def _count_services(listeners: Sequence[Row], local_count: int) -> str:
@@ -117,29 +116,27 @@ def _count_services(listeners: Sequence[Row], local_count: int) -> str:
 
 def _detail_rows(status: Row, show_all: bool) -> Iterator[tuple[str, object]]:
     """Yield the rows about the switch's internals, which a terminal shows only with --all."""
-    if "core" in status:  # the optional C extension that speeds up the workers
-        yield "core", core.describe(status["core"]["reason"])
-    if reader := status.get("epoll_reader"):  # the BPF program that keeps connects fast in large servers
-        yield "epoll reader", "in use" if reader["in_use"] else f"not in use, because {reader['reason']}"
-    if "launched" in status:  # by the optional C implementation of `appswitch run`
-        yield "launcher", f"has started {_plural(status['launched'], 'program')}"
+    yield "core", core.describe(status["core"]["reason"])  # the optional C extension that speeds up the workers
+    reader = status["epoll_reader"]  # the BPF program that keeps connects fast in large servers
+    yield "epoll reader", "in use" if reader["in_use"] else f"not in use, because {reader['reason']}"
+    yield "launcher", f"has started {_plural(status['launched'], 'program')}"  # the C version of `appswitch run`
     yield "restarts", status["restarts"]
     if show_all:
         yield from ((process["role"], f"pid {process['pid']}") for process in status["processes"])
     else:
         others = [process["role"] for process in status["processes"] if not process["role"].startswith("worker")]
         yield "processes", f"{', '.join(others)}, workers: {len(status['processes']) - len(others)}"
-    for row in status.get("missing", []):  # a kernel feature, the effect of its absence, and what provides it
+    for row in status["missing"]:  # a kernel feature, the effect of its absence, and what provides it
         yield f"no {row['feature']}", f"{row['without']} ({row['since']})"
 
 
 def _unusual_rows(status: Row) -> Iterator[tuple[str, object]]:
     """Yield a brief form of those details that differ from the usual."""
-    if "core" in status and not status["core"]["compiled"]:
+    if not status["core"]["compiled"]:
         yield "core", core.describe(status["core"]["reason"])
     if status["restarts"]:
         yield "restarts", status["restarts"]
-    if missing := [row["feature"] for row in status.get("missing", [])]:
+    if missing := [row["feature"] for row in status["missing"]]:
         yield "missing", f"{', '.join(missing)}: --all shows the effects"
 
 

@@ -45,7 +45,7 @@ def main(values: Values) -> int:
 
 def _warn_of_other_hosts(values: Values, target: str) -> None:
     """Warn if the target also runs on other hosts, where its tags have not changed."""
-    with suppress(SwitchError):  # a switch up to 0.2.0 does not support this query
+    with suppress(SwitchError):  # the tags have changed, and this is only a warning
         if hosts := ask(values, FindHosts(name=target.lower())):
             warn(printable(f"{target} keeps its tags on {', '.join(hosts)}: add --all-hosts to change them there"))
 

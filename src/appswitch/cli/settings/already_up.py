@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 import appswitch
-from appswitch import __version__, formats
+from appswitch import __version__, formats, release
 from appswitch.cli import readiness
 from appswitch.cli.commands.join import membership_message, warn_if_unreachable
 from appswitch.cli.main import print_status, warn
@@ -25,7 +25,7 @@ from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SwitchSpe
 lazy from appswitch.switch.policy import health
 
 #: The switch's main modules. They are imported before an upgrade, so that a broken installation fails early.
-_MAIN_MODULES = ("assembly", "switch.daemon", "router.router", "relay.relay", "trap.loop")
+_MAIN_MODULES = ("assembly", "switch.startup", "router.router", "relay.relay", "trap.loop")
 
 
 class RunningSwitch(NamedTuple):
@@ -192,7 +192,8 @@ def _upgrade(run_dir: RunDir) -> str:
     request = UpgradeSwitch(
         python=sys.executable,
         path=os.path.dirname(os.path.dirname(os.path.abspath(appswitch.__file__))),
-        formats=[formats.STATE, *formats.EARLIER_STATES],
+        formats=formats.READABLE_STATES,
+        release=release.NUMBER,
         version=__version__,
     )
     if (connection := client.connect(run_dir, uid=os.geteuid())) is None:

@@ -50,9 +50,9 @@ class HookConflict(OSError):
 def load(running: Sequence[int] = ()) -> list[int]:
     """Return new descriptors of the maps and programs, for `Hooks`. Raises OSError on failure.
 
-    `running` is the set that is in use, if any. That of 0.3.0 is shorter: only its maps are shared.
+    `running` is the set that is in use, if any.
     """
-    if len(running) == len(layout.MAPS) + len(_PROGRAMS):
+    if running:
         return list(map(os.dup, running))
     files = objects.read()
     with ExitStack() as on_failure:
@@ -61,16 +61,11 @@ def load(running: Sequence[int] = ()) -> list[int]:
             on_failure.callback(os.close, fd)
             return fd
 
-        maps = {
-            name: close_on_failure(os.dup(fd))
-            for name, fd in zip(layout.MAPS, running[: -len(_PROGRAMS)], strict=False)
-        }
         # "programs" is a map of maps, which needs a template of its inner maps.
         with libc.closing_fd(BpfMap.create("as_routes", layout.ROUTES._replace(max_entries=1)).fd) as routes:
-            maps |= {
+            maps = {
                 name: close_on_failure(BpfMap.create(f"as_{name}", spec, routes if name == "programs" else 0).fd)
                 for name, spec in layout.MAPS.items()
-                if name not in maps
             }
         code = {name: text for elf in files for name, text in loader.read_object(elf, maps).items()}
         programs = [
@@ -87,14 +82,12 @@ class Hooks:
     def __init__(self, fds: Sequence[int]) -> None:
         self.fds = fds
         map_fds = fds[: -len(_PROGRAMS)]
-        maps = {name: BpfMap(fd, layout.MAPS[name]) for name, fd in zip(layout.MAPS, map_fds, strict=False)}
+        maps = {name: BpfMap(fd, layout.MAPS[name]) for name, fd in zip(layout.MAPS, map_fds, strict=True)}
         self.settings, self.programs, self.backends = maps["settings"], maps["programs"], maps["backends"]
         # `ends` has each socket's SocketState. `bell` is the ring buffer that wakes the process that writes the maps.
         self.ends, self.arrivals, self.flows, self.bell = maps["ends"], maps["arrivals"], maps["flows"], maps["bell"]
         self._identities, self.gate_map = maps["identities"], maps["gates"]
-        self._listeners = maps.get("listeners")
-        #: Whether connect() can choose the port of a socket that is bound to an address. Released hooks cannot.
-        self.can_defer_port = "connections" in maps
+        self._listeners = maps["listeners"]
         self._program_fds = dict(zip(_PROGRAMS, fds[len(maps) :], strict=True))
 
     def attach(self, cgroup: int, number: int, who: Identity, fallback: _socket.socket) -> None:
@@ -162,13 +155,11 @@ class Hooks:
             raise
         return port
 
-    def open_backstop(self, sock: _socket.socket, port: int) -> int | None:
+    def open_backstop(self, sock: _socket.socket, port: int) -> int:
         """Return a second listener at the real port of the listener `sock`, which gets no clients while that is open.
 
-        Return None if the hooks are those of 0.3.0, whose gates cannot choose. Raises OSError on failure.
+        Raises OSError on failure.
         """
-        if self._listeners is None:
-            return None
         self._listeners.put(U32.pack(port), U32.pack(sock.fileno()))
         family = sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN)
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as backstop:

@@ -64,7 +64,7 @@ MAPS = {
     # If this map is full, further flows are not recorded.
     "flows": MapSpec(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),  # counts of connects
     "bell": MapSpec(maps.RING, 0, 0, mmap.PAGESIZE),  # wakes the process that writes the maps
-    # Programs' listeners, by real port. This map and the next come last, because 0.3.0 lacks them.
+    # Programs' listeners, by real port.
     "listeners": MapSpec(maps.REUSEPORT_SOCKETS, U32.size, U32.size, 1 << 16),
     # If this map is full, a further connection is not checked for a duplicate.
     "connections": MapSpec(maps.HASH, 44, 1, 1 << 16, NO_PREALLOC),  # the addresses of bound clients

@@ -11,7 +11,6 @@ from pathlib import Path
 from appswitch.installation import pinning
 
 DIRECTORY = Path(__file__).with_name("bin")
-#: A running switch of 0.3.0 whose files were replaced would load any *.o, and fail on the maps that it lacks.
 SUFFIX = ".bpf"
 #: The C sources. They exist only in a checkout.
 SOURCES = Path(__file__).parents[4] / "native/bpf"

@@ -73,8 +73,8 @@ class KernelPrograms(SupervisorExtension):
         self._waiting: dict[int, Callable[[], object]] = {}
 
     def _hooks(self) -> list[int]:
-        """Return the newest hooks in use. Those of 0.3.0 have fewer maps."""
-        return max((each.fds.get("hooks", []) for each in self._registry.attached()), key=len, default=[])
+        """Return the hooks in use, which all programs share."""
+        return next((each.fds["hooks"] for each in self._registry.attached() if each.fds.get("hooks")), [])
 
     def _is_wanted(self) -> bool:
         """Return whether a running program needs the compiler."""

@@ -44,7 +44,7 @@ table ip {name} {{
 """
 #: These rules avoid connection tracking, which would slow all of the host's traffic: the set `asked` admits the replies
 #: to its UDP clients. A SYN with AppSwitch's TCP option that finds a listener is left to be repeated, because its port
-#: may be about to be added. Other connects get a reset, which is also the answer that 0.3.0 probes for.
+#: may be about to be added. Other connects get a reset.
 #: One for a listener that has just closed must pass, to be refused or to reach its successor, or its client would hang.
 #: `socket wildcard` matches neither 0 nor 1 if a SYN is repeated, or meets an earlier connection in TIME_WAIT. So TCP
 #: in the ranges is admitted unless it finds a wildcard listener; if there is no listener, the kernel sends the reset.

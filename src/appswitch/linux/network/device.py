@@ -1,8 +1,7 @@
 """Creates the network device through which a program sends UDP, and reads and writes the packets at its far side.
 
 The relay, the process that forwards programs' datagrams, holds that far side as a descriptor. There are two kinds:
-- TAP (Documentation/networking/tuntap.rst), if /dev/net/tun can be opened. Without a MAC address it is TUN, as for the
-  programs and switches of releases up to 0.6.0.
+- TAP (Documentation/networking/tuntap.rst), if /dev/net/tun can be opened. Without a MAC address it is TUN.
 - Otherwise, or if it imitates a container's device, a veth pair. Its peer device is in a hidden network namespace, with
   a packet socket (packet(7)) bound to it. That namespace lives as long as the socket.
 

@@ -4,7 +4,7 @@ People free a port by killing whatever those tools name. A *wrapper* is a Unix s
 (SCM_RIGHTS, unix(7)). It can be duplicated and passed on, and the socket stays open for as long as the wrapper does.
 Its abstract address has the socket's inode, so that `held_sockets` can still tell who holds a port.
 
-`copy_socket` and `unwrap` also take a plain socket, because releases up to 0.5.0 have stored plain ones.
+`copy_socket` and `unwrap` also take a plain socket, because the kernel may refuse a wrapper.
 """
 
 import errno

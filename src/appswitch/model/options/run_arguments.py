@@ -22,7 +22,7 @@ OPTIONS = tuple(map(_option, FIELDS))
 
 def spec_of(values: Values) -> ProgramSpec:
     given = {field: _given(field, values) for field in FIELDS}
-    # The switch decides only if it is asked to, because the `run` of an earlier release could not follow.
+    # The switch decides only if it is asked to.
     if given[ProgramSpec.trap_epoll] is None and epoll_trap.is_tested(values.args):
         given[ProgramSpec.trap_epoll] = ProgramSpec.trap_epoll.default
     return ProgramSpec({**given, ProgramSpec.hostname: _hostname(values)})

@@ -16,7 +16,6 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-import appswitch.installation.released  # noqa: F401 (must come first)
 from appswitch.channel import codec, ping
 from appswitch.control import client
 from appswitch.control.errors import SwitchError

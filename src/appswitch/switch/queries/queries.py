@@ -46,7 +46,6 @@ from appswitch.table.cluster.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.table.store import Table
 from appswitch.table.telemetry import counters, gateway_gauges
 from appswitch.trap import core
-from appswitch.trap.options import requested_transport
 lazy from appswitch.switch.faults.requests import rows
 
 
@@ -181,7 +180,7 @@ def services(view: View, table: Table) -> list[documents.Service]:
             "bound": unpack(row.bound),
             "address": format_endpoint(*row.real) if row.real[0] else None,
             "listener": row.listener or None,
-            "transport": requested_transport(row.transport),
+            "transport": row.transport,
             "balance": row.balance,
             **_tag_fields(row.tags),
             "since_s": round(max(0.0, now - row.since), 1),

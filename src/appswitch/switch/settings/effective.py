@@ -49,7 +49,7 @@ class Settings(SwitchSpec):
         return GatewaySettings(self.ingress, self.egress_gateway, publishers, self.balancers, self.connections)
 
     def document(self) -> dict[str, Any]:
-        """Return the state from which later supervisors, of any version, start. The membership is stored separately."""
+        """Return the state from which later supervisors start. The membership is stored separately."""
         attributes = (setting.attribute for setting in SWITCH_SETTINGS if setting.attribute not in _STORED_ELSEWHERE)
         return {attribute: getattr(self, attribute) for attribute in attributes} | {
             "network": str(self.network),
@@ -63,7 +63,7 @@ class Settings(SwitchSpec):
 
     @classmethod
     def of(cls, document: dict[str, Any]) -> Settings:
-        """Parse the result of `document`. A setting that an older version did not store has its default."""
+        """Parse the result of `document`. A setting that is newer than the switch's start has its default."""
         gateway = GatewaySettings(**document.get("gateway", {}))
         stored = gateway._asdict()
         stored["egress_gateway"] = stored.pop("egress")

@@ -264,7 +264,7 @@ class ClusterSpec(Spec):
     tunnel_ports = Setting(
         "--tunnel-ports own|all",
         "which ports of this host members reach through the tunnel: AppSwitch's own, or all (default: own, but all in "
-        "a cluster that 0.3.0 or earlier created)",
+        "a cluster that is older than this option)",
         parsers.one_of(*tunnel.PORT_MODES),
     )
     advertise = Setting("--advertise ADDR", "advertise this address instead, as behind NAT", parsers.REACHABLE_ADDRESS)
@@ -296,7 +296,7 @@ class ClusterSpec(Spec):
         return bool(self.token or self.interface or self.advertise or self.secure or self.serf != serf_cluster.OFF)
 
     def request(self) -> dict[str, str]:
-        """Return the settings for a `join` request. Omit unset ones, because old switches refuse unknown keys."""
+        """Return the settings for a `join` request, without the unset ones."""
         texts = {
             setting.attribute: ",".join(self.given[setting]) for setting in CLUSTER_SETTINGS if self.given.get(setting)
         }

@@ -15,7 +15,7 @@ from appswitch.table.outside import grants
 from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.store import Table
 
-#: The document's key in a snapshot. Releases up to 0.6.0 write none.
+#: The document's key in a snapshot.
 KEY = "access"
 
 

@@ -13,7 +13,7 @@ from appswitch.model.holds import Hold
 from appswitch.table.codec import pack, unpack
 from appswitch.table.store import Table
 
-#: The document's key in a snapshot. Releases up to 0.7.0 write none.
+#: The document's key in a snapshot.
 KEY = "holds"
 
 

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 
-from appswitch import formats
+from appswitch import formats, release
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.linux.sockets.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
@@ -115,7 +115,7 @@ class Snapshot:
         key = inheritance.key_of(number)
         if key not in fds_by_key:  # it exists if the last worker exited before reading it
             state = self.items[f"state/{number}"].document
-            fds_by_key[key] = [inheritance.write(state["ends"], state["threads"], state.get("touched", []))]
+            fds_by_key[key] = [inheritance.write(state["ends"], state["threads"], state["touched"])]
         return fds_by_key
 
     def send(self, sock: socket.socket) -> None:
@@ -134,8 +134,10 @@ class Snapshot:
         if not (data := sock.recv(4096)):
             raise wire.PeerClosed("the standby process closed the connection")
         header = json.loads(data)
-        if header["format"] not in (formats.STATE, *formats.EARLIER_STATES):
+        if header["format"] > formats.STATE:
             raise ValueError("a newer version of AppSwitch left them")
+        if header["format"] not in formats.READABLE_STATES:
+            raise ValueError(f"a version before {release.PREVIOUS_VERSION} left them, and only that one can adopt them")
         fds: list[int] = []
         try:
             while expected := min(MAX_FDS, header["fds"] - len(fds)):

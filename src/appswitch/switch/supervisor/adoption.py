@@ -31,7 +31,6 @@ from appswitch.switch.standby import access, holds, process
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, running
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.programs import trace_files
 from appswitch.switch.supervisor.programs.descriptors import close_all
 from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.table import store
@@ -212,7 +211,6 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
     context.children.allow_pids(snapshot.pids)
     programs.pool.distribute(entries)
     for entry in entries:
-        trace_files.replace_by_socket(entry.fds, entry.identity.uid, context.forks)
         entry.fenced = ""  # why it had a worker of its own; it now shares one again
         # Only an explicit setting changes a program's egress, because a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:

@@ -142,10 +142,6 @@ class Cluster:
         if (item := self._keeper.stored.get("cluster")) is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
             self.node = LocalNode.from_document(item.document["node"])
-            if self.node.host:  # 0.3.0 stored no label, and any later change of the node would close all real ports
-                self.node = replace(self.node, label=self.membership.label)
-            with suppress(OSError), closing(Table(self._run_dir.table)) as table:
-                table.announce_drain()  # versions up to 0.3.0 drained a host without announcing it
             self._join_seeds = list(self.membership.seeds)
             self._file.load()
             if not self._file.is_up_to_date(self.membership):

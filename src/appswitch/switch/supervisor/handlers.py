@@ -123,7 +123,7 @@ def _sync_settings(
         settings = settings.with_value(Settings.metrics, stored["metrics"].document["address"])
     result = {
         "values": settings.comparable() | actual_socket(context.run_dir),
-        "options": document["options"],
+        "options": document.get("options", {}),
         "cluster": cluster.summary(),
     }
     context.control.reply(client, {"ok": True, "result": result})

@@ -13,7 +13,7 @@ from functools import partial
 
 import lmdb
 
-from appswitch import __version__, formats
+from appswitch import __version__, formats, release
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import UpgradeSwitch
@@ -22,6 +22,7 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.table.cluster.records import UPGRADING
 from appswitch.table.store import Table
+from appswitch.text.names import format_names
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -35,7 +36,7 @@ def announce_upgrade(run_dir: RunDir, *, in_progress: bool) -> None:
 class Upgrader:
     def __init__(self, context: SupervisorContext, shutdown: Shutdown) -> None:
         self._control, self._keeper, self._shutdown = context.control, context.keeper, shutdown
-        self._run_dir = context.run_dir
+        self._run_dir, self._registry = context.run_dir, context.registry
         self._in_progress = False
 
     def handle(self, client: ControlClient, request: UpgradeSwitch) -> None:
@@ -46,6 +47,7 @@ class Upgrader:
                 f"what runs under version {__version__} cannot be taken over by version {request.version}: "
                 "stop the programs, then restart the switch"
             )
+        self._check_programs(request)
         if self._in_progress:
             raise SwitchError("the switch is already being upgraded: try again in a moment")
         log.info("user %d upgrades the switch to %s", client.uid, request.path)
@@ -53,6 +55,16 @@ class Upgrader:
         self._in_progress = True
         announce_upgrade(self._run_dir, in_progress=True)  # the router sends it while the new keeper starts
         self._keeper.upgrade(request.python, request.path, partial(self._on_keeper_upgraded, client))
+
+    def _check_programs(self, request: UpgradeSwitch) -> None:
+        """Raise SwitchError if a program runs whose filters and tracers are too old for the new version."""
+        new = request.release or release.NUMBER
+        entries = [entry for entry in self._registry.attached() if not release.is_compatible(entry.release, new)]
+        if names := sorted({entry.identity.label for entry in entries}):
+            raise SwitchError(
+                f"version {request.version} cannot take over programs that a release before {__version__} has "
+                f"started ({format_names(names)}): restart them, then upgrade again"
+            )
 
     def _on_keeper_upgraded(self, client: ControlClient, error: str | None) -> None:
         self._in_progress = False

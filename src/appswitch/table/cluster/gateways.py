@@ -28,7 +28,7 @@ def put_publications(records: Records, number: int, program: dict[str, Any] | No
     """Write the publications of a local program, given its record in the table. None deletes them."""
     options = program.get("options", {}) if program else {}
     if program and options.get("publish"):
-        value = [program["name"], pack(program["vip"]), program["uid"], options["at"], options["publish"]]
+        value = [program["name"], pack(program["vip"]), program["uid"], options.get("at", []), options["publish"]]
         records.put(PUBLICATION, str(number), value)
     elif records.get(PUBLICATION, str(number)) is not None:
         records.put(PUBLICATION, str(number), None)

@@ -117,9 +117,7 @@ def recover(program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         program.landlock_domains = [Domain(_decode_ports(ports), spares) for ports, spares in saved]
 
 
-def _decode_ports(saved: dict[str, list[int]] | list[int]) -> dict[int, frozenset[int]]:
-    if isinstance(saved, list):  # up to 0.6.0
-        return {landlock.ACCESS_NET_CONNECT_TCP: frozenset(saved)}
+def _decode_ports(saved: dict[str, list[int]]) -> dict[int, frozenset[int]]:
     return {int(right): frozenset(ports) for right, ports in saved.items()}
 
 

@@ -332,5 +332,5 @@ def _publishes(worker: Worker, number: int, published: PublishedPort) -> bool:
         exposures = program.options.expose
     else:
         record = worker.table.program(number)
-        exposures = tuple(Exposure(*item) for item in record["options"]["expose"]) if record is not None else ()
+        exposures = tuple(Exposure(*item) for item in record["options"].get("expose", ())) if record is not None else ()
     return any(published.endpoint in exposure.places() for exposure in exposures)

@@ -28,7 +28,7 @@ class AcceptedSockets:
         self._directory, self._supervisor = directory, supervisor
         self._epolls: dict[int, int] = {}
         self._exited: set[int] = set()
-        #: SO_COOKIEs of sockets that 0.1.0 or 0.2.0 accepted without tracking. They always count as open.
+        #: SO_COOKIEs of sockets whose epoll was lost with the previous worker. They always count as open.
         self.untracked: set[int] = set()
 
     def add(self, program: TrappedProgram, fd: int, cookie: int) -> None:

@@ -52,7 +52,7 @@ def sockets_in(namespace: int) -> Iterator[tuple[int, Descriptor]]:
         for pid in [pid for pid in namespace_processes.of(namespace) if pid not in seen]:
             seen.add(pid)
             numbers = copy_numbers(procfs.open_files_limit(pid))
-            ours = range(numbers.start, numbers.stop + _SPARED_NUMBERS)  # releases up to 0.8.0 spare none
+            ours = range(numbers.start, numbers.stop + _SPARED_NUMBERS)
             try:
                 sockets = procfs.sockets(pid)
             except OSError:  # it has exited

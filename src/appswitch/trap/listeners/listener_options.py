@@ -2,7 +2,7 @@
 
 The program listens on a Unix socket. Its options are stored in a file for the next worker. The common ones are also
 set on the TCP socket that it originally bound (`native`), which the supervisor holds. They are read back from that if
-there is no file: releases up to 0.3.0 wrote none, or the listener has come from another run directory.
+there is no file, as when the listener has come from another run directory.
 
 Two options are also published, because the client's worker acts on them. SO_RCVBUF sets the receive window in its
 handshake (`transports.acceptors`), and TCP_DEFER_ACCEPT makes it hold the connection (`deferred`). Each is stored as
@@ -27,6 +27,9 @@ from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import Options
 from appswitch.trap.program import read_options
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options, name_of
+
+#: The number of fields in a listener's file. One with another number is ignored.
+_STATE_FIELDS = 7
 
 
 def _one_tick() -> bytes:
@@ -152,9 +155,8 @@ def recover(listener: Listener) -> None:
     """Restore the options of a listener that an earlier worker created."""
     if listener.native < 0:
         return
-    if state := _read_state(listener.cookie):
-        _, items, inherited, holder, listener.replaced_cookie, *added = state
-        listener.has_chosen_port, address = added[:2] or (False, None)  # releases up to 0.8.0 write neither
+    if len(state := _read_state(listener.cookie)) == _STATE_FIELDS:
+        _, items, inherited, holder, listener.replaced_cookie, listener.has_chosen_port, address = state
         listener.name = address or listener.name[0], listener.name[1]
         listener.holder = listener.holder if listener.holder[0] else holder
         options, listener.inherited = dict(items), list(inherited)

@@ -334,8 +334,6 @@ class Listeners:
                 self.real_ports.resume(listener)
                 if row.transport != KERNEL_LISTENER and row.cookie in inodes():
                     self.shutdowns.recover(program, listener, inodes()[row.cookie])
-                    if listener.defer_seconds:  # releases up to 0.8.0 have not published that
-                        self.republish_options(listener)
         self._recover_shut_down(stored, live)
         for cookie, fd in shared_listeners.take_stored(stored).items():
             self.shared.recover(program, cookie, self.get(cookie), fd)

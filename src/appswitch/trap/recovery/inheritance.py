@@ -18,8 +18,8 @@ def key_of(program: int) -> str:
 def encode(end: SocketRecord) -> list[Any]:
     names = [(address.hex(), port) for address, port in (end.local, end.peer)]
     options = [(*key, value.hex()) for key, value in end.options.items()]
-    later_fields = [options, end.binding, end.leads_outside, end.substitute_port]
-    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, *later_fields]
+    rest = [options, end.binding, end.leads_outside, end.substitute_port]
+    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, *rest]
 
 
 def write(ends: list[list[Any]], threads: list[int], touched: list[list[int]]) -> int:
@@ -34,16 +34,14 @@ def read(fd: int) -> tuple[list[SocketRecord], list[int], list[list[int]]]:
     """Return the ends, threads and touched options in a file from `write`, and close it."""
     with open(fd, encoding="ascii") as file:
         file.seek(0)
-        encoded, threads, *added = json.load(file)
-    touched = added[0] if added else []  # releases up to 0.6.0 pass none
+        encoded, threads, touched = json.load(file)
     ends = []
-    for cookie, program, kind, family, server, names, closed, *rest in encoded:
+    for cookie, program, kind, family, server, names, closed, options, *rest in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
         ends.append(
             SocketRecord(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed)
         )
-        options, ends[-1].binding = rest[:2] or ((), 0)  # releases up to 0.3.0 pass neither
-        ends[-1].leads_outside, ends[-1].substitute_port = rest[2:] or (False, 0)  # nor those up to 0.6.0 these
+        ends[-1].binding, ends[-1].leads_outside, ends[-1].substitute_port = rest
         for level, name, value in options:
             ends[-1].options[level, name] = bytes.fromhex(value)
     return ends, threads, touched

@@ -19,13 +19,6 @@ from appswitch.trap.program import TrappedProgram, read_options
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.worker import Worker
 
-#: Releases up to 0.3.0 do not store which options were set, so those that programs commonly set are always copied.
-_COMMON_OPTIONS = [
-    (_socket.IPPROTO_IP, _socket.IP_TOS),
-    *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_NODELAY, _socket.TCP_USER_TIMEOUT)),
-    *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_KEEPIDLE, _socket.TCP_KEEPINTVL, _socket.TCP_KEEPCNT)),
-]
-
 
 def left_over(worker: Worker) -> dict[int, int]:
     """Return the inodes of the placeholder sockets that an earlier worker left connecting, by cookie."""
@@ -49,7 +42,7 @@ def _recover(
     worker: Worker, program: TrappedProgram, end: SocketRecord, finder: SocketFinder, sock: _socket.socket
 ) -> None:
     end.in_progress = False
-    end.options = read_options(sock, [*end.options, *_COMMON_OPTIONS])
+    end.options = read_options(sock, list(end.options))
     try:
         peer = placeholder.new_peer(placeholder.peer_port(sock))
     except OSError:

@@ -33,6 +33,7 @@ from appswitch.table.instances import at as instances_at
 from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
+from appswitch.trap.options import ALLOW
 lazy from appswitch.table.fault_matching import FaultMatcher
 
 log = logging.getLogger("appswitch.compiler")
@@ -173,7 +174,7 @@ class RouteMaps:
         for number, record in records.items():
             identity = Identity(record["name"], pack(record["vip"]), app_tags.pairs(record["tags"]), record["uid"])
             client = self.by_number.setdefault(number, HookedProgram(number, identity))
-            client.identity, client.egress = identity, record["options"]["egress"]
+            client.identity, client.egress = identity, record["options"].get("egress", ALLOW)
             client.links = record["options"].get("link") or {}
             client.has_health_command = (record["options"].get("health") or [""])[0] == COMMAND
 

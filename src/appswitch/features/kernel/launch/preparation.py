@@ -73,7 +73,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 f"cannot create a control group for the program ({error.strerror}): make the cgroup2 file system "
                 f"writable (in a systemd unit, ProtectControlGroups=no), or {_OTHER_GENERATOR}"
             ) from None
-        prefix = landlock_filter.build() if plan.traps_rulesets else b""
+        prefix = landlock_filter.build()
         try:
             listener = seccomp.install(prefix + build_filter(debuggers=plan.traps_debuggers, io_uring=plan.io_uring))
         except seccomp.AlreadyFiltered, OSError:

@@ -245,7 +245,7 @@ class KernelCalls(WorkerExtension):
         new_state = state._replace(local=address, local_port=port, bound=bound)
         if wanted_port or not sock.getsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT):
             bound_sockets.add(call, sock, new_state)
-        elif hooks.can_defer_port:
+        else:
             new_state = new_state._replace(local_port=0)
         hooks.set_state(sock, new_state)
         restarts.answer_bind(self._worker, program, call, cookie_of(sock))
@@ -322,11 +322,8 @@ class KernelCalls(WorkerExtension):
             server = KernelListener(worker, hooks, listener, unix_listener, real_port, gate.id, self._sweep)
             self._serve(server)
             on_failure.callback(self._remove, server)
-            stored = [unix_listener.fileno()]
-            if (backstop := hooks.open_backstop(sock, real_port)) is not None:
-                server.add_backstop(backstop)
-                stored.append(backstop)
-            self._supervisor.store(inbound.key_of(row.cookie), program.number, stored)
+            server.add_backstop(backstop := hooks.open_backstop(sock, real_port))
+            self._supervisor.store(inbound.key_of(row.cookie), program.number, [unix_listener.fileno(), backstop])
             listen.publish(worker, listener)
             worker.listeners.changed(listener.row)
             on_failure.pop_all()

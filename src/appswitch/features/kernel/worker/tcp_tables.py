@@ -43,7 +43,7 @@ class TcpTables:
         self._files: dict[tuple[int, int], _TableFile] = {}
 
     def add(self, program: int, hooks: Hooks, fds: Sequence[int]) -> None:
-        """Take ownership of a program's files. A program that 0.3.0 or older started has none."""
+        """Take ownership of a program's files."""
         for family, fd in zip(tcp_table.NAMES, fds, strict=False):
             self._files[_file_id(fd)] = _TableFile(program, family, fd, hooks.ends.fd)
         try:

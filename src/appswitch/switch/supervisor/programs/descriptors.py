@@ -47,6 +47,7 @@ _SOCKETS = {
     "fallback": ((socket.AF_INET,), socket.SOCK_STREAM, socket.IPPROTO_TCP),
     "diags": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
     "engine": ((socket.AF_NETLINK,), socket.SOCK_RAW, _NETLINK_SOCK_DIAG),
+    "trace": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "report": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "hosts": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
     "runner": ((socket.AF_UNIX,), socket.SOCK_SEQPACKET, 0),
@@ -56,7 +57,7 @@ _SOCKETS = {
 }
 #: The kinds that are in the program's network namespace, and those that are one end of a socket pair.
 _IN_NAMESPACE = ("acceptors", "diags", "dns", "route", "restricted")
-_PAIRS = ("report", "hosts", "runner")
+_PAIRS = ("trace", "report", "hosts", "runner")
 
 
 def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
@@ -77,7 +78,6 @@ def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: b
             all(os.readlink(f"/proc/self/fd/{fd}") == _LISTENER_LINK for fd in groups["listener"])
             and all(_is_socket(fd, *allowed) for name, allowed in _SOCKETS.items() for fd in groups[name])
             and _is_device(groups["device"][0], kind)
-            and all(map(_is_writable, groups["trace"]))
             and (not groups["sandbox"] or _are_sandbox_files(*groups["sandbox"]))
         )
     except OSError:  # such as a file in place of a socket
@@ -108,14 +108,6 @@ def check_owner(groups: dict[str, list[int]], uid: int) -> None:
         raise SwitchError(f"the program's sockets are not in a namespace of user {uid}: start it with `appswitch run`")
 
 
-def leads_to_writer(trace: int) -> bool:
-    """Return whether a trace's descriptor is one end of a socket pair. Releases up to 0.7.0 send the file instead."""
-    try:
-        return _is_socket(trace, *_SOCKETS["report"]) and _is_pair(trace)
-    except OSError:  # it is no socket, or not connected
-        return False
-
-
 def _is_pair(fd: int) -> bool:
     with socket.socket(fileno=os.dup(fd)) as sock:
         return not sock.getpeername()
@@ -133,10 +125,6 @@ def _are_sandbox_files(layout: int, inotify: int) -> bool:
     """Check that reading them cannot block the switch on a disk or a FUSE server. Raises OSError."""
     fcntl.fcntl(layout, fcntl.F_GET_SEALS)  # only a file in memory has seals
     return os.readlink(f"/proc/self/fd/{inotify}") == _INOTIFY_LINK
-
-
-def _is_writable(fd: int) -> bool:
-    return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
 
 
 def _is_socket(fd: int, families: tuple[int, ...], kind: int, protocol: int | None) -> bool:

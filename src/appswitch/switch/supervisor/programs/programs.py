@@ -14,6 +14,7 @@ from functools import partial
 
 import lmdb
 
+from appswitch import previous_release
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import policy_heads
@@ -21,7 +22,6 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, GiveUpNames, RegisterProgram
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.host import systemd_units
-from appswitch.linux.sockets import wrapped
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.container import Container
@@ -54,7 +54,6 @@ from appswitch.switch.supervisor.programs import (
     descriptors,
     epoll_trap,
     rings,
-    trace_files,
 )
 from appswitch.switch.supervisor.programs.allow_lists import AllowListChanges
 from appswitch.switch.supervisor.programs.confirmations import Confirmations
@@ -143,9 +142,6 @@ class Programs:
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
-        for entry in self._registry.entries.values():
-            if trace_files.replace_by_socket(entry.fds, entry.identity.uid, self._forks):
-                self._save(entry)
         for extension in self.extensions:
             extension.resume_programs()
         self.worker_fds.resume()
@@ -153,14 +149,6 @@ class Programs:
         for entry in self._registry.entries.values():
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
             self._signal_tracers.resume(entry)
-            self._wrap_ports(entry)
-
-    def _wrap_ports(self, entry: ProgramEntry) -> None:
-        """Wrap the published ports that a release up to 0.5.0 has stored as plain sockets."""
-        if plain := [fd for fd in entry.fds.get("ports", ()) if not wrapped.is_wrapper(fd)]:
-            for fd in plain:
-                wrapped.wrap(fd)
-            self._save(entry)
 
     def sync_table(self) -> None:
         """Make the table list exactly these programs. A crash may have left it in the middle of a change."""
@@ -206,9 +194,8 @@ class Programs:
             "traps_debuggers": entry.options.allows_signal_tracer,
             "traps_epoll": entry.options.traps_epoll,
             "uses_proxy": entry.options.proxies.used is not None,
-            "traps_landlock": True,
-            "traps_rulesets": True,
             "running_names": self.pool.running_names(),
+            **previous_release.REGISTRATION_FLAGS,
         }
         if not self._control.reply(client, reply):
             self._control.drop(client)
@@ -337,8 +324,6 @@ class Programs:
         fds = descriptors.group_by_kind(request, client.fds, has_listener=not traced)
         if not entry.is_made_by_root:
             descriptors.check_owner(fds, entry.identity.uid)
-        if trace_files.replace_by_socket(fds, entry.identity.uid, self._forks):
-            client.fds = [fd for group in fds.values() for fd in group]
         for extension in self.extensions:
             extension.attach(entry, fds)
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
