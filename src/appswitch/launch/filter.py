@@ -5,13 +5,13 @@ fork, poll, epoll_wait, sendfile and splice.
 """
 
 import errno
+import os
 import socket
 from collections.abc import Mapping
 
 from appswitch.launch import filter_32_bits, io_uring_filter, listener_guard, sandbox_filter
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
-from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.sockets import sockopt
 
 #: The system calls that are always trapped.
@@ -195,7 +195,7 @@ def add_guards(asm: FilterAssembler, trap: int) -> None:
     asm.label("setns")
     asm.load_arg(1)
     asm.jump_equal(0, yes="setns-denied")  # 0 allows any type of namespace
-    asm.jump_any_bit(CLONE_NEWNET, yes="setns-denied")
+    asm.jump_any_bit(os.CLONE_NEWNET, yes="setns-denied")
     asm.ret(ALLOW)
     asm.label("setns-denied")
     asm.fail(errno.EPERM)

@@ -5,6 +5,7 @@
 
 import ctypes
 import os
+lazy from collections.abc import Callable
 
 from appswitch.linux.arch import NUMBERS
 
@@ -35,8 +36,16 @@ def syscall(number: int, *args: Argument) -> int:
     return result
 
 
+def call_named(function: Callable[..., object], *args: int) -> None:
+    """Call a function of the module `os`, and put its name into any error, for `failed_call`."""
+    try:
+        function(*args)
+    except OSError as error:
+        raise OSError(error.errno, f"{function.__name__}: {error.strerror}") from None
+
+
 def failed_call(error: OSError) -> str:
-    """Return the name of the call in an error of `call` or `syscall`, or "" for an error of the standard library."""
+    """Return the name of the call in an error that this module has raised, or "" for any other."""
     return (error.strerror or "").rpartition(": ")[0]
 
 

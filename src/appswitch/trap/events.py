@@ -16,7 +16,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from appswitch.linux.events import timerfd
 from appswitch.linux.events.timers import Callback, Timers
 from appswitch.linux.process import epoll, vitals
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
@@ -48,7 +47,7 @@ class Events(Timers):
         # This descriptor occupies the reserved number of a watch while no real file is placed there.
         self._placeholder = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         #: The watchdog's timerfd. It expires if an iteration takes too long, and is reset while there is work.
-        self.alarm = timerfd.create()
+        self.alarm = os.timerfd_create(time.CLOCK_MONOTONIC, flags=os.TFD_CLOEXEC | os.TFD_NONBLOCK)
         #: Called when work has been left undone for lack of descriptors.
         self.on_shortage: Callable[[], None] = lambda: None
         self._idle, self._watchdog_running = True, False
@@ -168,7 +167,7 @@ class Events(Timers):
     def _reset_watchdog(self) -> None:
         """Reset the watchdog's timer if there was work since the last reset, and otherwise stop it."""
         self._watchdog_running = not self._idle
-        timerfd.set_timeout(self.alarm, WATCHDOG_TIMEOUT if self._watchdog_running else 0)
+        os.timerfd_settime(self.alarm, initial=WATCHDOG_TIMEOUT if self._watchdog_running else 0)
         if self._watchdog_running:
             self._idle = True
             super().call_at(self.now() + _WATCHDOG_RESET_INTERVAL, self._reset_watchdog)  # `_fire` must recognize it

@@ -10,7 +10,6 @@ import pytest
 
 from appswitch.control import wire
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.events import timerfd
 from appswitch.linux.process import pidfd, procfs
 from support.program import wait_until
 from support.switch import Switch
@@ -100,6 +99,6 @@ def test_a_late_worker_lives_on_when_it_moves_or_is_idle(new_switch: NewSwitch) 
         for _ in range(4):
             wait_until(heard, lambda: "the alarm to be heard")
             assert asked_directly(switch).get("worker-0") == worker
-            timerfd.set_timeout(alarm, 0.001)
+            os.timerfd_settime(alarm, initial=0.001)
     finally:
         os.close(alarm)

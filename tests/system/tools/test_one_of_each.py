@@ -19,7 +19,6 @@ _CONSTANTS = {
     "SIOCGIFINDEX": _NUMBERS,
     "TCP_CLOSE": _NUMBERS,
     "TCP_LISTEN": _NUMBERS,
-    "CLONE_NEWNET": "linux/isolation/namespace.py",
 }
 #: The files of /proc whose text needs parsing. Links such as ns/net and fd/3 are handles, which any module may use.
 _PROC_TEXT = re.compile(

@@ -30,7 +30,7 @@ def enter() -> None:
     with ExitStack() as stack:
         names = ("cgroup", "ipc", "uts", "net", "mnt")
         for file in [stack.enter_context(open(f"/proc/1/ns/{name}", "rb")) for name in names]:
-            libc.call("setns", file.fileno(), 0)
+            os.setns(file.fileno())
     if not has_systemd():  # otherwise the unit has a control group of its own
         for group in control_groups.directories_of(1):
             Path(group, "cgroup.procs").write_text(str(os.getpid()))

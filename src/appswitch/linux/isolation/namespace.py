@@ -17,10 +17,6 @@ from appswitch.linux.process.capabilities import NET_BIND_SERVICE, OWN_HEADER, S
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 lazy from appswitch.linux.isolation import apparmor
 
-_CLONE_NEWNS = 0x00020000
-_CLONE_NEWUTS = 0x04000000
-_CLONE_NEWUSER = 0x10000000
-CLONE_NEWNET = 0x40000000
 _MS_NOSUID, _MS_NODEV, _MS_BIND, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x1000, 0x4000, 0x80000
 _MNT_DETACH = 0x2
 _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 47, 2
@@ -52,7 +48,7 @@ def enter(*, user: bool) -> None:
     try:
         if user and features.left_out(features.USER_NAMESPACES):
             raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))  # like a kernel without CONFIG_USER_NS
-        libc.call("unshare", CLONE_NEWNET | _CLONE_NEWNS | (_CLONE_NEWUSER if user else 0))
+        libc.call_named(os.unshare, os.CLONE_NEWNET | os.CLONE_NEWNS | (os.CLONE_NEWUSER if user else 0))
         if user:
             # setgroups(2) must be given up before an ordinary user may map a group: user_namespaces(7).
             _write("/proc/self/setgroups", "deny")
@@ -90,7 +86,7 @@ def cookie(sock: int) -> int:
 
 def set_hostname(hostname: str) -> None:
     """Give this process a hostname of its own (uts_namespaces(7)). Call this after `enter`."""
-    libc.call("unshare", _CLONE_NEWUTS)
+    libc.call_named(os.unshare, os.CLONE_NEWUTS)
     encoded = os.fsencode(hostname)
     libc.call("sethostname", encoded, len(encoded))
 
@@ -107,7 +103,7 @@ def _make_mounts_slave() -> None:
         # We are in a chroot whose root is not a mount point. setns(2) takes us to the namespace's root; then we return.
         root, cwd = (os.open(path, os.O_PATH | os.O_CLOEXEC) for path in ("/", "."))
         mount_ns = os.open("/proc/self/ns/mnt", os.O_RDONLY | os.O_CLOEXEC)
-        libc.call("setns", mount_ns, _CLONE_NEWNS)
+        libc.call_named(os.setns, mount_ns, os.CLONE_NEWNS)
         libc.call("mount", *slave)
         os.fchdir(root)
         os.chroot(".")

@@ -47,10 +47,10 @@ def socket_beside(fd: int, family: int, kind: int = socket.SOCK_STREAM, protocol
     def create() -> child.ChildResult:
         try:
             try:
-                libc.call("setns", network, 0)
+                os.setns(network)
             except PermissionError:
-                libc.call("setns", fcntl.ioctl(network, NS_GET_USERNS), 0)
-                libc.call("setns", network, 0)
+                os.setns(fcntl.ioctl(network, NS_GET_USERNS))
+                os.setns(network)
             return child.ChildResult(fds=[socket.socket(family, kind, protocol).detach()])
         except OSError as error:
             return child.ChildResult(str(error).encode())
@@ -69,7 +69,7 @@ def _can_return() -> bool:
     """Return whether this thread may enter the network namespace that it is in."""
     with libc.closing_fd(os.open("/proc/thread-self/ns/net", os.O_RDONLY)) as own:
         try:
-            libc.call("setns", own, 0)
+            os.setns(own)
         except PermissionError:
             return False
     return True
@@ -82,6 +82,6 @@ def _inside(other_fd: int, kind: str) -> Iterator[None]:
         stack.callback(os.close, other_fd)
         own_fd = os.open(f"/proc/thread-self/ns/{kind}", os.O_RDONLY)
         stack.callback(os.close, own_fd)
-        libc.call("setns", other_fd, 0)
-        stack.callback(libc.call, "setns", own_fd, 0)
+        os.setns(other_fd)
+        stack.callback(os.setns, own_fd)
         yield

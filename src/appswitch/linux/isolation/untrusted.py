@@ -67,9 +67,9 @@ def enter_mounts(namespace: int, account: Credentials | None) -> None:
             credentials.change_keeping_capabilities(account)
         credentials.forbid_tracing()  # its memory has the switch's secrets
         if not is_ours:
-            libc.call("setns", owner, 0)
+            os.setns(owner)
             credentials.forbid_tracing()  # the kernel may have reset that
-    libc.call("setns", namespace, 0)
+    os.setns(namespace)
 
 
 def open_root_process(pid: int | None) -> int:

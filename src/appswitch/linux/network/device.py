@@ -21,7 +21,6 @@ from typing import NamedTuple
 
 from appswitch.linux import features, libc
 from appswitch.linux.events import nonblocking
-from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.network import netlink, vnet
 from appswitch.linux.network.ethernet import Interface
 from appswitch.linux.sockets import buffers
@@ -190,11 +189,11 @@ def _open_veth(
     if features.left_out(features.VETH):
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
     with libc.closing_fd(os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)) as program_namespace:
-        libc.call("unshare", CLONE_NEWNET)
+        libc.call_named(os.unshare, os.CLONE_NEWNET)
         try:
             peer_route, packet_socket, peer_index = _create_veth_pair(name, mac, indexes, program_namespace)
         finally:
-            libc.call("setns", program_namespace, CLONE_NEWNET)
+            libc.call_named(os.setns, program_namespace, os.CLONE_NEWNET)
     with peer_route, packet_socket:
         kind = PACKET_VNET if _enable_vnet_header(packet_socket) else PACKET
         if kind == PACKET:

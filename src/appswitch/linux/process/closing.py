@@ -35,7 +35,6 @@ RING_LINK = "anon_inode:[io_uring]"
 MAX_WAITING_FOR_COPIES = 16
 #: The account of those closers. Other accounts are the caller's choice, such as a user ID.
 _COPIES = "copies"
-_CLONE_FILES = 0x400
 _PR_SET_PDEATHSIG, _PR_SET_NAME = 1, 15
 _F_GETFD, _F_GET_SEALS = 1, 1034
 _WAKE_UP = signal.SIGUSR1
@@ -110,7 +109,7 @@ def _start_closer(fds: Sequence[int], account: object) -> int:
     gc.disable()  # in the closer, garbage would close our descriptors
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
     try:
-        if not (pid := libc.syscall(NR.clone, _CLONE_FILES | signal.SIGCHLD, 0, 0, 0, 0)):
+        if not (pid := libc.syscall(NR.clone, os.CLONE_FILES | signal.SIGCHLD, 0, 0, 0, 0)):
             forked.run_and_exit(NAME, partial(_close_all, fds, parent))
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)

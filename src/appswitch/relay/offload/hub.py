@@ -22,7 +22,6 @@ from appswitch.linux import libc
 from appswitch.linux.bpf import loader, tcx
 from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.network import netlink
 from appswitch.linux.network.device import LINK_HEADER_SIZE, MTU
 from appswitch.linux.process.capabilities import SIOCGSKNS
@@ -89,7 +88,7 @@ class Hub:
     def _run_thread(self) -> None:
         """Move this thread into a new network namespace, the hub, and run jobs forever."""
         try:
-            libc.call("unshare", CLONE_NEWNET)
+            os.unshare(os.CLONE_NEWNET)
             self._hub_netns = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         except OSError as error:
             log.info("datagrams go through the relay: %s", error)
@@ -132,11 +131,11 @@ class Hub:
 
     @contextmanager
     def _in_namespace(self, netns_fd: int) -> Iterator[None]:
-        libc.call("setns", netns_fd, CLONE_NEWNET)
+        os.setns(netns_fd, os.CLONE_NEWNET)
         try:
             yield
         finally:
-            libc.call("setns", self._hub_netns, CLONE_NEWNET)
+            os.setns(self._hub_netns, os.CLONE_NEWNET)
 
     def _delete_stale_veth(self, netns_fd: int) -> None:
         """Delete a veth left by a relay that died. The kernel can be slow to remove it with that relay's hub."""

@@ -13,7 +13,6 @@ from itertools import filterfalse
 from socket import IPPROTO_IP
 
 from appswitch.linux import libc
-from appswitch.linux.isolation.namespace import CLONE_NEWNET
 from appswitch.linux.process.capabilities import SIOCGSKNS
 from appswitch.linux.sockets.sockopt import IP_LOCAL_PORT_RANGE
 from appswitch.linux.sockets.view import View
@@ -32,7 +31,7 @@ def open_range(socket_fd: int) -> int:
         """Open the file from a short-lived thread, so that the worker's own namespace does not change."""
         with suppress(OSError):
             with libc.closing_fd(fcntl.ioctl(socket_fd, SIOCGSKNS)) as namespace:
-                libc.call("setns", namespace, CLONE_NEWNET)
+                os.setns(namespace, os.CLONE_NEWNET)
             opened.append(os.open(_RANGE_FILE, os.O_RDONLY | os.O_CLOEXEC))
 
     thread = threading.Thread(target=enter)

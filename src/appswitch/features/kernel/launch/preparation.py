@@ -53,7 +53,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 namespace_inode = procfs.network_namespace(os.getpid())
                 _pin_namespace(plan.private_dir)
                 network_files.install(plan.private_dir)
-                libc.call("setns", host.fileno(), namespace.CLONE_NEWNET)
+                libc.call_named(os.setns, host.fileno(), os.CLONE_NEWNET)
             network_files.hide_fast_open()
             with suppress(FileNotFoundError):
                 host_files.set_owner(plan.private_dir, uid)

@@ -19,9 +19,6 @@ from appswitch.model.sandbox.request import SandboxError, SandboxRequest, values
 from appswitch.text import diagnostics
 lazy from appswitch.launch import host_files
 
-_CLONE_NEWNS = 0x00020000
-_CLONE_NEWUSER = 0x10000000
-
 
 def main(arguments: list[str]) -> int:
     """Build the sandbox, and return the exit code."""
@@ -36,7 +33,7 @@ def main(arguments: list[str]) -> int:
         sandbox = Sandbox(SandboxRequest(values), inherited.environment(), program, run_dir, fds)
         sandbox.start_monitor(os.getppid())
         account_lines = accounts.missing_lines(*accounts.own_ids(), is_sandbox=True)
-        libc.call("setns", launcher, _CLONE_NEWUSER | _CLONE_NEWNS)
+        libc.call_named(os.setns, launcher, os.CLONE_NEWUSER | os.CLONE_NEWNS)
         if account_lines:
             _add_accounts(f"{run_dir}/stats", account_lines)
         for warning in sandbox.mount():

@@ -20,7 +20,6 @@ from appswitch.model.sandbox.request import STOP, SandboxError, SandboxRequest
 lazy from appswitch.linux.isolation import namespace_calls
 
 _MFD_CLOEXEC = 1
-_CLONE_NEWIPC = 0x08000000
 _PR_SET_NO_NEW_PRIVS = 38
 _SIGNALS_WARNING = (
     "the program can still send signals to your other processes, and end them, because this kernel's Landlock cannot "
@@ -101,7 +100,7 @@ class Sandbox:
         try:
             os.chdir(self._working_folder)
             inherited.close_folders()  # through an open folder, it would reach all of the host's files
-            libc.call("unshare", _CLONE_NEWIPC)
+            libc.call_named(os.unshare, os.CLONE_NEWIPC)
             libc.call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)  # a file's capabilities would apply to the mounts
             if allow_renames:
                 landlock.deny_tcp_connect(allow_renames=True)

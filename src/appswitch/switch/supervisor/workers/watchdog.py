@@ -12,7 +12,6 @@ from collections.abc import Callable
 from functools import partial
 
 from appswitch.linux.arch import NUMBERS
-from appswitch.linux.events import timerfd
 from appswitch.linux.process import procfs
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -55,7 +54,11 @@ class Watchdog:
             self._loop.close_later([alarm])
 
     def _on_expiry(self, child: Child, alarm: int, _: int) -> None:
-        if not timerfd.has_expired(alarm) or not child.alive:
+        try:
+            os.read(alarm, 8)
+        except BlockingIOError:  # the worker has set it again, or stopped it
+            return
+        if not child.alive:
             return
         if child.killed:
             log.error("%s cannot be killed while it is blocked: starting a replacement", child.role)
@@ -68,9 +71,9 @@ class Watchdog:
         if blocked_in is None or blocked_in != self._blocked.get(child):
             if blocked_in is not None:
                 self._blocked[child] = blocked_in
-            timerfd.set_timeout(alarm, _RECHECK_DELAY)
+            os.timerfd_settime(alarm, initial=_RECHECK_DELAY)
             return
-        timerfd.set_timeout(alarm, _KILL_TIMEOUT)
+        os.timerfd_settime(alarm, initial=_KILL_TIMEOUT)
         log.info("%s is blocked in system call %d, with %s", child.role, blocked_in.call, blocked_in.arguments)
         program, cause = self._find_culprit(child, blocked_in)
         child.has_stalled = True
