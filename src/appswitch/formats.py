@@ -149,9 +149,9 @@ CONTAINER_RUNTIME = 1
 GOSSIP_ENCRYPTION = 1
 #: The versions of Serf's delegate protocol: minimum, maximum and current.
 SERF_PROTOCOLS = (2, 5, 4)
-#: All releases read and write this header.
+#: The header of replies and queries between relays.
 DATAGRAM = 1
-#: Since 0.2.0, for hosts that support policies: the header also has the client's `Party`.
+#: The header of a client's datagrams, which also has its `Party`.
 DATAGRAM_WITH_PARTY = 2
 #: In the greeting of `appswitch forward --via`. Both ends must have the same.
 FORWARD_TUNNEL = 1

@@ -84,6 +84,8 @@ NO_OUTDATED_HOSTS = {"outdated": ()}
 APPENDED_STATES = ("slow", "stalled")
 #: 0.9.0 expects these counts of traffic by name under "details", and only the others in a list.
 TRAFFIC_DETAILS = {"denied": int, "unresolved": int, "refused_port": int | None, "dns_name": str | None}
+#: 0.9.0 may run on such a Python, and each host parses a policy again. `text/toml_version.py` exists only for this.
+HOSTS_WITHOUT_TOML_1_1 = "hosts with Python 3.14 or older"
 
 
 def number_of_enrollment(request: dict[str, object]) -> int:

@@ -26,6 +26,8 @@ _LISTINGS = (
     *("ps", "ps --connections", "services", "status", "members", "config show", "key list", "inspect shop"),
     "resolve shop:80 --tag group=1",
 )
+#: These listed the hosts of still older releases, and neither the manual nor the help has shown them.
+_UNDOCUMENTED_KEYS = {".policy.without_domains", ".policy.without_owners"}
 #: Values of each setting that has no list of them.
 _VALUES = {
     "advertise": ["10.1.2.3"],
@@ -216,7 +218,7 @@ def test_commands_of_one_version_and_a_switch_of_the_other(
             assert switch.control("down").returncode == 1
             switch.control("up", "--upgrade", status=0)
             for line, found in documents(switch).items():
-                assert known[line] <= found, f"{line}: {known[line] - found} are gone"
+                assert known[line] - found <= _UNDOCUMENTED_KEYS, line
             use(switch, versions.released)
             documents(switch)
             with closing(Shop(switch, start, "older")) as third:
@@ -295,7 +297,7 @@ def test_settings(versions: Versions, tmp_path: Path) -> None:
     ]
     old, new = (versions.play(steps, released=released)["played"] for released in (True, False))
     for was, found in zip(old, new, strict=True):
-        assert (was["code"], was["err"]) == (found["code"], found["err"]) == (0, "")
+        assert (found["code"], found["err"]) == (0, was["err"])  # both warn of a variable that only programs get
         known = {row["name"]: row for row in json.loads(found["out"])}
         given = [row for row in json.loads(was["out"]) if row["from"] != "default"]
         assert [known[row["name"]] for row in given] == given

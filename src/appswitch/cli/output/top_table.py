@@ -44,7 +44,7 @@ def droppable(order: str) -> str:
 
 
 def state(row: Row) -> str:
-    """Return the STATE cell. A switch of version 0.2.0 reports no states."""
+    """Return the STATE cell."""
     return printable(health(row.get("states", {})))
 
 

@@ -134,9 +134,6 @@ class When(OneOf):
     def __init__(self, help: str, **traits: Unpack[Traits]) -> None:
         super().__init__("WHEN", help, ("auto", "always", "never"), **traits)
 
-    def usage(self, encoded: object) -> str:
-        return self.flag if encoded == "always" else super().usage(encoded)
-
     def parse(self, given: object) -> str:
         return super().parse(self.encode(given))
 

@@ -353,7 +353,7 @@ class Load(TypedDict):
     refusals_per_s: float
     reason: Annotated[str | None, "The reason for the last refusal."]
     refused_port: Annotated[int | None, "The port of the last refusal."]
-    denied: Annotated[int, "The refusals that policy caused. Hosts of version 0.2.0 do not report it."]
+    denied: Annotated[int, "The refusals that policy caused."]
     unresolved: Annotated[int, "The refusals that are failed DNS lookups."]
     dns_name: Annotated[str | None, "The name that a client looked up to get this outside address."]
     open: int

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 lazy import difflib
 lazy import tomllib
 
+from appswitch import previous_release
 from appswitch.model import domains
 from appswitch.model.apps import app_tags
 from appswitch.model.policy.document import values
@@ -125,7 +126,7 @@ def _read(text: str, *, strict: bool, stored: bool = False) -> PolicyDocument:
 def _check_toml_version(text: str) -> None:
     """Raise Invalid unless the text is TOML 1.0, because each host parses it again with its own Python."""
     if found := next(toml_version.new_syntax(text), None):
-        reason = f"{found.description} needs TOML 1.1, which hosts with Python 3.14 or older cannot read"
+        reason = f"{found.description} needs TOML 1.1, which {previous_release.HOSTS_WITHOUT_TOML_1_1} cannot read"
         raise Invalid(*toml_errors.position_at(text, found.offset), f"{reason}: {found.remedy}")
 
 
