@@ -107,7 +107,7 @@ SECTION("gate") int admit(struct sk_reuseport_md *packet)
     if (gate->kind == FALLBACK_GATE || !read_option(packet, &tcp, &option))
         return SK_DROP;
 
-    if (config->tunnel_network && (caller.address & (config->tunnel_mask ?: 0xff)) != config->tunnel_network)
+    if (config->tunnel_network && (caller.address & config->tunnel_mask) != config->tunnel_network)
         return SK_DROP;
 
     /* A probe is sent to learn our clock, so it carries no tick. */

@@ -45,12 +45,12 @@ struct identity {
 struct settings {
     __u64 valid_until; /* the switch's lease: after it, no connection is made */
     __u64 key_count;
-    __u32 tunnel_network, tunnel_mask; /* in a secure cluster: other hosts' addresses. No mask means /8 */
+    __u32 tunnel_network, tunnel_mask; /* in a secure cluster: other hosts' addresses */
     __u64 keys[MAX_KEYS][2]; /* the first signs, all are accepted */
 };
 
 enum role { FRESH, PREPARING, LISTENER, CLIENT, SERVER };
-/* BOUND_PORT leaves the source address to connect(). Released hooks treat both values alike. */
+/* BOUND_PORT leaves the source address to connect(). */
 enum bound { UNBOUND, BOUND_PORT, BOUND_ADDRESS };
 enum path { NO_PATH, LOCAL, REMOTE, FALLBACK, EGRESS, INGRESS };
 

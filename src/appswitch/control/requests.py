@@ -1,6 +1,6 @@
 """The requests of the control socket: one type for each `op`.
 
-The annotations are the schema that `validation.py` enforces. Released commands and switches exchange the same JSON,
+The annotations are the schema that `validation.py` enforces. The previous release exchanges the same JSON,
 so keep the names of fields, and give a new field a default. The three requests of `appswitch run` are declared in
 `wire.py`, so that starting a program does not import this module.
 """

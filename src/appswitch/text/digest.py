@@ -1,9 +1,7 @@
 """Hashes short texts without loading OpenSSL, for which every start of a sandbox would wait."""
 
-import sys
-
 try:
-    _sha256 = __import__("_sha2" if sys.version_info >= (3, 12) else "_sha256").sha256
+    _sha256 = __import__("_sha2").sha256
 except ImportError:  # this Python was built without its own hash functions
     _sha256 = __import__("hashlib").sha256
 

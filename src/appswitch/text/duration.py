@@ -20,5 +20,5 @@ def parse(text: str, minimum: float, maximum: float) -> float:
 
 
 def decimal(seconds: float) -> str:
-    """Format seconds without unit or exponent, the only form that every released switch reads."""
+    """Format seconds without unit or exponent, as requests carry them."""
     return f"{seconds:.9f}".rstrip("0").rstrip(".")

@@ -62,8 +62,10 @@ def test_following_prints_a_check_when_its_outcome_changes() -> None:
     assert printed == [FAILED_CHECK, CHECK, QUERY, QUERY, FAILED_CHECK, CHECK]
 
 
-STATUS = {"version": "0.4.0", "capabilities": [], "run_dir": "/run/appswitch", "uptime_s": 5, "cluster": None}
+STATUS = {"version": "1.0", "gateway": None, "run_dir": "/run/appswitch", "uptime_s": 5, "cluster": None}
 STATUS |= {"programs": 2, "services": 3, "restarts": 0, "processes": [], "fenced": [], "unserved": [], "problems": []}
+STATUS |= {"log": "/run/appswitch/switch.log", "core": {"compiled": True, "reason": None}, "launched": 0}
+STATUS |= {"epoll_reader": {"in_use": True, "reason": None}}
 STATUS |= {"counters": {}, "missing": [{"feature": "veth", "since": "CONFIG_VETH", "without": "40 µs more"}]}
 LISTENERS = [{"name": "shop", "part": part, "vip": "100.64.0.1", "host": None} for part in ("db", "db", "web")]
 

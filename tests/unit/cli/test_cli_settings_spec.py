@@ -16,7 +16,7 @@ FLAGS = (
     "--range=10.9.0.0/16 --per-user=3 --workers=9 --share=b,a --egress=deny --resolver=127.0.0.9 --egress-gateway "
     "--gateway=lo --gateway-allow=7:shop-* --gateway-connections=3 --proxy-protocol=192.0.2.0/24"
 )
-#: What 0.3.0 stores for FLAGS. A new setting adds a key.
+#: What a switch stores for FLAGS. A new setting adds a key.
 STATE = {
     "run_dir": "/nonexistent/run",
     "network": "10.9.0.0/16",

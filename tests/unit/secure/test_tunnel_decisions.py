@@ -122,7 +122,7 @@ def test_the_range_is_in_the_label():
     assert tunnel.free_address(bytes(32), all_but_one, small) == "10.9.9.7"
     assert tunnel.free_address(bytes(32), {*all_but_one, "10.9.9.7"}, small) is None
     assert [tunnel.host_bytes(each, small) for each in ("::ffff:10.9.9.7", "10.9.8.7", "::1")] == [b"\t\t\a", b"", b""]
-    assert layout.tunnel_range(tunnel.DEFAULT_NETWORK) == 247  # as the hooks expect it
+    assert layout.tunnel_range(tunnel.DEFAULT_NETWORK) == 247 | 0xFF << 32  # as the hooks expect it
 
 
 @pytest.mark.parametrize(

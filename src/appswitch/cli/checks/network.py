@@ -123,9 +123,6 @@ def tunnel(facts: HostFacts) -> Iterator[Finding]:
     yield from _tunnel_findings(
         {f"{row['name']} ({row['tunnel']['endpoint']})": row["tunnel"] for row in rows}, own_mtu
     )
-    if old := [row["name"] for row in rows if row["tunnel"]["port"] and row["tunnel"].get("probe_port", 1) is None]:
-        problem = f"too old to test their tunnels, follow a path's MTU or close their other ports: {', '.join(old[:8])}"
-        yield Finding(NOTE, problem, "run `appswitch up --upgrade` there")
     if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up"]:
         more = f" and {len(up) - 8} more" if len(up) > 8 else ""
         yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")

@@ -49,7 +49,7 @@ def main(values: Values) -> int:
         rows.append((check, finding.state, finding.text))
         if finding.fix:
             rows.append((" ", "fix", finding.fix))
-    # "mend" is the released JSON key for the fix.
+    # "mend" is the documented JSON key for the fix.
     document = [{"check": check, "state": state, "text": text, "mend": fix} for check, (state, text, fix) in findings]
     exit_code = report(values, document, ("CHECK", "STATE", "VALUE"), rows)
     return exit_code or int(any(finding.state == PROBLEM for _, finding in findings))

@@ -180,9 +180,9 @@ class StateDir:
 
 
 def read_origin(path: Path) -> Origin | None:
-    """Return how the copy with the directory `path` was started, or None if that is not stored, as up to 0.4.0."""
+    """Return how the copy with the directory `path` was started, or None if that is not stored."""
     try:
-        document = {"application": ""} | json.loads((path / _ORIGIN).read_bytes())  # missing up to 0.8.0
+        document = {"application": ""} | json.loads((path / _ORIGIN).read_bytes())  # a stored origin may lack that
         origin = Origin(*(document[field] for field in Origin._fields))
         return origin._replace(folder=FolderId(*document["folder"]))
     except OSError, ValueError, LookupError, TypeError:

@@ -116,9 +116,8 @@ class Gate(NamedTuple):
 
 
 def tunnel_range(network: IPv4Network) -> int:
-    """Return the tunnel's network for `SETTINGS`. A /8 has no mask, because released hooks compare only one octet."""
-    mask = bytes(4) if network.prefixlen == 8 else network.netmask.packed
-    return int.from_bytes(network.network_address.packed + mask, "little")
+    """Return the tunnel's network for `SETTINGS`."""
+    return int.from_bytes(network.network_address.packed + network.netmask.packed, "little")
 
 
 def backstop_key(port: int) -> bytes:

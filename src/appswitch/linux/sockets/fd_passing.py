@@ -8,7 +8,7 @@ from collections.abc import Sequence
 MAX_FDS = 253
 _TRUNCATED = int(socket.MSG_CTRUNC)
 
-# socket.send_fds and recv_fds are not used, because they ignore their flags before CPython 3.12.
+# socket.send_fds and recv_fds are not used, because they ignore their flags.
 
 
 def send_with_fds(sock: socket.socket, data: bytes | memoryview, fds: Sequence[int], flags: int = 0) -> int:

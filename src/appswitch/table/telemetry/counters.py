@@ -6,7 +6,7 @@ import struct
 
 from appswitch.linux.storage import reserve
 
-#: Despite its released name, this counter has nothing to do with injected faults.
+#: Despite its name, this counter has nothing to do with injected faults.
 INTERNAL_ERRORS = "faults"
 
 #: Each counter's description, by name. Add new ones only at the end, because the order is the layout of the file.

@@ -52,7 +52,7 @@ def hide_fast_open() -> None:
 def open_tcp_tables(pid: int) -> list[int]:
     """Open the tcp and tcp6 that `install` has created for this process, which is still root's, for writing.
 
-    An older `run` creates neither. Any other file is left alone, because the process ID may have been reused.
+    Any other file is left alone, because the process ID may have been reused.
     """
     fds = []
     with (

@@ -95,7 +95,7 @@ class ProbeServer:
                     if size := int.from_bytes(length):
                         writer.write(length + await reader.readexactly(size))
                         await reader.read(1)  # the client closes first
-        except OSError, EOFError, asyncio.CancelledError:  # Python 3.11 logs a cancelled handler as an error
+        except OSError, EOFError:
             pass
         finally:
             self._clients -= 1
