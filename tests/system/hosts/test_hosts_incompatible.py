@@ -109,6 +109,13 @@ def test_an_older_member_prevents_joins_and_upgrades_and_gets_no_traffic(
     assert reach(ours, "kept") == ["hello", "?"]
     assert "host h3 runs an incompatible release" in apply(today, DENY + rule("allow"), status=3).stderr
 
+    # This host can restart beside it, but does not rely on it for the cluster's policy.
+    for host in (bridge, today):
+        host.cli("down", "--force")
+    join(today, old.token())
+    wait_until(lambda: ADVICE in str(today.ask("status")["problems"]), today.describe)
+    assert not today.ask("status")["policy"]["synced"]
+
     # Once it has the previous release, it is a member like any other.
     use(old, previous)
     old.up("--upgrade")
