@@ -75,6 +75,19 @@ def test_whatever_may_start_a_switch_a_runner_or_a_program_imports_eagerly():
         assert subprocess.check_output([sys.executable, program, line], text=True).split() == [expected]
 
 
+@pytest.mark.security
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_lazy_command_imports_nothing_while_it_follows_a_link_as_its_owner(public):
+    target, link = public / "lazy-settings.toml", public / "lazy-link.toml"
+    target.write_text('log-level = "debug"\n')
+    link.symlink_to(target)
+    os.lchown(link, 65534, 65534)
+    command = [sys.executable, PROGRAM.with_stem("imports_as_another_user"), "config", "show", "--config", link]
+    done = subprocess.run(command, env={}, capture_output=True, text=True)
+    assert (done.returncode, done.stderr) == (0, "")
+    assert "debug" in done.stdout
+
+
 def test_the_catalog_describes_each_command():
     assert Path(catalog.PATH).read_text() == cli_reference.catalog_text(), "run `make cli-reference`"
     for topic in help.topics(COMMANDS):
