@@ -195,6 +195,15 @@ def _common_options(common: list[Row]) -> str:
         "A command takes the following options if its section names them:",
         "",
         *(f"- `{syntax}`: {description}" for syntax, description in common),
+        "",
+        "Options cannot be abbreviated, and a subcommand takes only those that it lists. A value in brackets, as in "
+        "`--trace[=FILE]`, is optional, and follows `=`. It may also be the next word for `--trap-epoll`, and for "
+        "`--hostname` if `--` comes before the program.",
+        "",
+        "In a narrow terminal, a table loses its less important columns, and wraps long cells. In a pipe, and with "
+        "`--wide`, each row is one line with all columns.",
+        "",
+        "Save every file that a command reads as UTF-8. It may begin with a byte order mark.",
     ]
     return "\n".join(lines)
 

@@ -1,6 +1,6 @@
 """Decides whether a command line may run with all imports lazy, which nearly halves the start of a listing.
 
-That suits only a command that asks the switch, prints and exits. It must never apply to one that starts the switch or a
+That suits only a command that does its work, prints and exits. It must never apply to one that starts the switch or a
 runner, or that changes its user or mount namespace: messages register themselves when their modules are imported, and a
 late import could load a file that another user controls. So a command is eager unless it is listed here.
 """
@@ -10,6 +10,7 @@ _COMMANDS = {
     *("allow", "audit", "completion", "config", "denials", "down", "drain", "events", "fault", "flows", "inspect"),
     *("join", "key", "leave", "logs", "members", "policy", "profile", "ps", "reservations", "resolve", "services"),
     *("status", "stop", "tag", "token", "top", "trust", "undrain", "version", "wait", "help", "--version"),
+    *("apparmor", "container", "debug"),
 }
 _APP_SUBCOMMANDS = ("ps", "logs")
 

@@ -15,7 +15,7 @@ from appswitch.switch import logfile
 
 WEB = {"name": "web", "vip": "100.64.100.200", "port": 80, "protocol": "tcp", "host": "rack-1-host-2", "program": 1}
 WEB |= {"bound": "0.0.0.0", "address": "[fd00::1]:40000", "published": [], "tags": ["group=1", "tier=Front"]}
-WEB |= {"balance": "round-robin", "since_s": 100}
+WEB |= {"balance": "round-robin", "since_s": 100, "state": "up", "state_reason": None}
 ROWS = [WEB, WEB | {"name": "web-2", "port": 81, "address": None}, WEB | {"name": None, "port": 82, "tags": []}]
 
 
@@ -47,7 +47,8 @@ def test_mistakes_are_reported():
 def test_essential_columns_fit_in_80_characters(name):
     text = COLUMNS.table([WEB | {"name": name}], 80)
     assert max(map(len, text.splitlines())) <= 80
-    assert {name, "80", WEB["host"], "group=1,tier=Front"} <= set(text.split())
+    assert "".join(line.partition(" ")[0] for line in text.splitlines()[1:]) == name
+    assert {"80", WEB["host"], "group=1,tier=Front"} <= set(text.split())
 
 
 def test_a_followed_table_repeats_its_header_only_when_columns_move():
