@@ -21,7 +21,6 @@ import pytest
 from appswitch import __version__
 from external.installed.systems import CHECKOUT, package
 from external.programs.pages import follow, readme_without_git, readme_worktrees
-from support.command import python_for_everybody
 from support.hosts import Host
 from support.modes import MODES, ORDINARY, Person
 from support.needs import RELEASED_COMMIT, need
@@ -49,13 +48,23 @@ def documented(page: str, start: str) -> str:
     return found[0]
 
 
+def own_python(public: Path) -> Path:
+    """Return a Python that only root can change. pipx refuses any other, and Debian's is too old for AppSwitch."""
+    prefix = public / "tools-python"
+    if not prefix.exists():
+        with host_network():
+            subprocess.run([CHECKOUT / "tools/python.sh", prefix, prefix], check=True, umask=0o022)
+        subprocess.run([prefix / "bin/python3", "-m", "compileall", "-q", "-x", "/test/", prefix / "lib"], check=True)
+    return prefix / "bin/python3"
+
+
 class Home:
     """The ordinary user's home folder, with one of the tools on the path."""
 
     def __init__(self, public: Path, tool: str) -> None:
         self.tool, self._tool_venv = tool, public / tool
         if not self._tool_venv.exists():
-            subprocess.run([python_for_everybody(), "-m", "venv", "--without-pip", self._tool_venv], check=True)
+            subprocess.run([own_python(public), "-m", "venv", "--without-pip", self._tool_venv], check=True)
             pip = [sys.executable, "-m", "pip", "--python", self._tool_venv / "bin/python"]
             with host_network():
                 subprocess.run([*pip, "install", "--quiet", tool], check=True)
