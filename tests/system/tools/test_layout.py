@@ -24,7 +24,7 @@ def test_no_file_imports_a_test_file() -> None:
 
 
 def test_no_two_classes_share_a_name() -> None:
-    """The HTTP API's documents are exempt where they describe the class of that name, and so are stubs."""
+    """The HTTP API's documents are exempt where they describe the class of that name."""
     modules = defaultdict(set)
     for path in SOURCE.rglob("*.py"):
         for node in ast.parse(path.read_text()).body:
@@ -32,6 +32,4 @@ def test_no_two_classes_share_a_name() -> None:
                 modules[node.name].add(str(path.relative_to(SOURCE)))
     for name in ("Event", "Flow", "Member", "Policy", "Service"):
         modules[name].remove("switch/api/documents.py")
-    for name in ("TunnelError", "WireGuardDevice"):
-        modules[name].remove("linux/wireguard.py")
     assert {name: paths for name, paths in modules.items() if len(paths) > 1} == {}
