@@ -89,7 +89,7 @@ class History:
         for sock in (*self.sockets, self.device, view(self.program.fd)):
             buffers.enlarge(sock)
 
-        self.party = rng.choice((None, Party(address=self.far, host="far"), Party(address=self.far, outside=True)))
+        self.party = rng.choice((Party(address=self.far, host="far"), Party(address=self.far, outside=True)))
         self.is_member = True
         self.counter = 0
         self.earlier = [b""]

@@ -152,7 +152,7 @@ def test_a_source_address_identifies_the_calling_host(lab, udp_on):
     vip, writer, counter = pack("10.9.0.1"), connection.Sender(os.urandom), iter(range(1, 99))
 
     def party(host):
-        return host and Party("admin", vip, (), 0, "root", using.name_of(host))
+        return Party("admin", vip, (), 0, "root", host and using.name_of(host))
 
     def connects(sender, claimed):
         return using.is_admitted(sender, tcp, writer.write(ring, tcp, vip, 4000, tcp.vip, 80, (), party(claimed)))

@@ -1,18 +1,13 @@
 """All hosts read a policy alike, whichever version of TOML their Python knows."""
 
-import sys
-import tomllib
-
 import pytest
 
-from appswitch.control.errors import SwitchError
 from appswitch.model.policy.document.reader import Invalid, read, read_stored
 from appswitch.model.policy.versions import Version, id_of
 from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import _parse_version
 
 RULE = "[[rule]]\naction = 'deny'\n"
-READS_TOML_1_1 = sys.version_info >= (3, 15)
 
 
 @pytest.mark.parametrize(
@@ -28,11 +23,7 @@ READS_TOML_1_1 = sys.version_info >= (3, 15)
         ("later = 1979-05-27T07:32+01:00", 9, "a time without seconds"),
     ],
 )
-def test_only_a_stored_policy_may_need_toml_1_1(monkeypatch, text, column, cause):
-    if not READS_TOML_1_1:
-        with pytest.raises(Invalid, match="line 3,"):
-            read(RULE + text, allow_unknown_keys=True)
-        monkeypatch.setattr(tomllib, "loads", lambda _: {"rule": [{"action": "deny"}], "key": "name"})
+def test_only_a_stored_policy_may_need_toml_1_1(text, column, cause):
     with pytest.raises(Invalid) as raised:
         read(RULE + text, allow_unknown_keys=True)
     assert str(raised.value).startswith(f"line 3, column {column}: {cause}")
@@ -53,11 +44,7 @@ def test_similar_toml_1_0_is_accepted(text):
     assert len(read(RULE + text, allow_unknown_keys=True).rules) == 1
 
 
-def test_a_stored_policy_opens_or_names_the_python_that_it_needs():
+def test_a_stored_policy_opens_with_toml_1_1():
     packed = Version(1, RULE + "to = { port = 80, }", False, "", "root", "a", "", ()).pack()
     history = History("", {id_of(packed): packed})
-    if READS_TOML_1_1:
-        assert _parse_version(history, id_of(packed)).rules
-    else:
-        with pytest.raises(SwitchError, match=r"line 3 needs TOML 1\.1.*Python 3\.15"):
-            _parse_version(history, id_of(packed))
+    assert _parse_version(history, id_of(packed)).rules
