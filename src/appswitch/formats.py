@@ -99,6 +99,7 @@ Between hosts:
 
     join token                                   cluster/token.py
     gossip                   GOSSIP_ENCRYPTION   gossip/wire.py, gossip/seal.py
+    a host's release                             model/cluster/host_release.py
     Serf's messages          SERF_PROTOCOLS      gossip/serf.py
     replicated rows                              cluster/wire.py
     forgotten hosts                              router/members.py

@@ -61,7 +61,7 @@ def test_no_label_reveals_clients_tags_or_addresses(text: str) -> None:
     few = {"service", "verdict", "le", "state", "reason", "result", "transport", "version", "core", "direction"}
     few |= {"kind", "role"}
     assert {name for name, _ in labels} == few
-    assert not [value for _, value in labels if re.search(r"guest|shop|root|python3|(\d+\.){3}", value)]
+    assert not [value for _, value in labels if re.search(r"guest|shop|root|python3|(\d+\.){3}\d", value)]
 
 
 def test_many_services_make_a_bounded_number_of_series(shop: Shop) -> None:

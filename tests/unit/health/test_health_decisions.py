@@ -18,6 +18,7 @@ from appswitch.header.keys import KeyRing
 from appswitch.model.identity import Refusal
 from appswitch.model.options import health
 from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.model.policy.party import Party
 from appswitch.model.routing import balance
 from appswitch.model.service import Service
 from appswitch.model.serving.accept_queue import AcceptQueue
@@ -79,7 +80,7 @@ def test_one_connect_finds_out_whether_a_silent_host_is_back(tmp_path: Path) -> 
     hosts.ring = KeyRing([bytes(32)])
     hosts.was_silent(far.real[0], time.monotonic() - 11)
     assert not hosts.silent()
-    RemoteConnect(hosts, Counters(str(tmp_path / "counters")), AF_INET, [far], end, end, ()).take_over(b"")
+    RemoteConnect(hosts, Counters(str(tmp_path / "counters")), AF_INET, [far], end, end, (), Party()).take_over(b"")
     assert far.real[0] in hosts.silent()
 
 

@@ -18,7 +18,7 @@ def test_options_keep_their_stored_form() -> None:
         health=Check("tcp", 80, "", 5.0, 2.0, 3, 2),
         host_port=(22,),
     )
-    stored = {
+    stored = {  # the previous release also writes some defaults
         "transport": "auto",
         "balance": "round-robin",
         "egress": "allow",
@@ -31,7 +31,9 @@ def test_options_keep_their_stored_form() -> None:
         "at": [],
         "host_port": [22],
     }
-    assert json.dumps(options.message()) == json.dumps(stored)
+    assert json.dumps(options.message()) == json.dumps(
+        {key: stored[key] for key in ("wait_for", "expose", "health", "host_port")}
+    )
     assert repr(ProgramOptions.from_message(stored)) == repr(options)
 
 

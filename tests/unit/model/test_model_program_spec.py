@@ -50,8 +50,8 @@ def test_flags_and_labels_make_the_request_that_released_switches_read():
     assert from_flags(GIVEN | {"tag": "a=b"}) == from_labels(GIVEN | {"tag.a": "b"}).request == request
 
 
-def test_options_are_stored_in_the_released_format():
-    expected = {"balance": "hash", "weight": 7, "transport": "tcp", "egress": "deny", "at": [], "publish": []}
+def test_options_are_stored_without_their_defaults():
+    expected = {"balance": "hash", "weight": 7, "transport": "tcp", "egress": "deny"}
     expected |= {"wait_for": [["db", 5432, ""]], "wait_timeout": 90, "expose": [["", 8080, 80]]}
     expected |= {"restart_calls": "auto"}
     assert check_request(from_flags(GIVEN)).options.message() == expected | {"health": ["tcp", 0, "", 10, 10, 4, 2]}
