@@ -19,7 +19,7 @@ FILE_NAME = "_core.abi3.so"
 FLAGS = [
     *("-std=gnu11", "-fvisibility=hidden", "-fstack-protector-strong", "-fno-plt", "-flto=auto"),
     *("-Wall", "-Wextra", "-Wconversion", "-Werror"),
-    "-DPy_LIMITED_API=0x030F0000",
+    "-DPy_LIMITED_API=0x030B0000",  # in later versions of the API, each change of a reference count is a call
     f"-DSOURCES={core.checksum()}",
 ]
 COMPILER = shlex.split(os.environ.get("CC") or "cc")
