@@ -15,7 +15,7 @@ from appswitch.gossip.core import Core
 from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.queries import Queries
-from appswitch.gossip.refused import Declined, GossipRefused, NameTaken, Rejected, TooLarge
+from appswitch.gossip.refused import GossipRefused, JoinDeclined, NameTaken, Rejected, TooLarge
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sockets import STREAM_ERRORS, Connections, StreamClosed, check_reachable, open_pair
 from appswitch.gossip.sync import VersionedState
@@ -152,7 +152,7 @@ class Node:
                 case Rejected(reason="full"):
                     reasons.append(TooLarge(str(result)))
                 case Rejected(reason="stream_failed"):
-                    reasons.append(Declined(f"{host}:{port}: {result}"))
+                    reasons.append(JoinDeclined(f"{host}:{port}: {result}"))
                 case Rejected():
                     reasons.append(GossipRefused(f"{host}:{port}: {result}"))
                 case OSError() | TimeoutError():

@@ -13,7 +13,7 @@ class GossipRefused(Exception):
     """A join was refused. The message is for the user."""
 
 
-class Declined(GossipRefused):
+class JoinDeclined(GossipRefused):
     """A member of the cluster has answered with its reason for refusing this one."""
 
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from appswitch.gossip.node import Node
-from appswitch.gossip.refused import Declined, GossipRefused, NameTaken, TooLarge
+from appswitch.gossip.refused import GossipRefused, JoinDeclined, NameTaken, TooLarge
 from appswitch.model.cluster import host_release
 from appswitch.model.secure import tunnel
 from appswitch.router.extension import ClusterNetwork
@@ -134,7 +134,7 @@ async def join(node: Node, seeds: list[Address], name: str, timeout: float = JOI
         raise JoinError(
             f"the name {name} is taken by the host at {taken.address}: choose another with --node-name"
         ) from None
-    except (TooLarge, Declined) as refused:
+    except (TooLarge, JoinDeclined) as refused:
         raise JoinError(f"this host cannot join: {refused}") from None
     except GossipRefused as refused:
         raise JoinError(

@@ -37,7 +37,7 @@ class _Record(argparse.Action):
         namespace.open_option = option if value == _NO_VALUE else None
 
 
-class Parser:
+class OptionParser:
     """The parser for a set of options."""
 
     def __init__(self, options: Iterable[Option]) -> None:

@@ -6,7 +6,7 @@ from appswitch.model.options import run_arguments
 from appswitch.model.options.epoll_trap import is_tested
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
-from appswitch.text.argument_parser import Parser
+from appswitch.text.argument_parser import OptionParser
 
 
 def test_only_tested_commands_get_it() -> None:
@@ -19,7 +19,7 @@ def test_only_tested_commands_get_it() -> None:
     ("words", "expected"), [([], "auto"), (["--trap-epoll"], "always"), (["--trap-epoll=never"], "never")]
 )
 def test_the_flag_reaches_the_options(words: list[str], expected: str) -> None:
-    values = Parser(run_arguments.OPTIONS).parse([*words, "--", "nginx"])
+    values = OptionParser(run_arguments.OPTIONS).parse([*words, "--", "nginx"])
     assert values is not None
     request = run_arguments.spec_of(values).request()
     assert check_request(request).options.trap_epoll == expected

@@ -12,7 +12,7 @@ from appswitch.text.command_line import UnknownOption
 from appswitch.text.command_line import UsageError as UsageError
 from appswitch.text.command_line import Values as Values
 from appswitch.text.command_line import either as either
-lazy from appswitch.text.argument_parser import Parser
+lazy from appswitch.text.argument_parser import OptionParser
 lazy from appswitch.text.similar import similar_names
 
 #: The prefix of AppSwitch's environment variables.
@@ -71,7 +71,9 @@ class Command:
     def help_topic(self, argv: Sequence[str]) -> Command:
         """Return the command or subcommand whose help explains these arguments."""
         try:
-            values = Parser(all_options(self.accepted_options)).parse(argv)  # stops at the first positional argument
+            values = OptionParser(all_options(self.accepted_options)).parse(
+                argv
+            )  # stops at the first positional argument
         except UsageError:
             return self
         return self.subcommands.get(values.args[0], self) if values and values.args else self
@@ -92,7 +94,9 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
         return Values({}, [])
     options = all_options(command.accepted_options)
     named = {word.partition("=")[0] for word in argv}
-    parser = Parser(option for option in options if option.short or option.name in named)  # each option takes time
+    parser = OptionParser(
+        option for option in options if option.short or option.name in named
+    )  # each option takes time
     try:
         values = parser.parse(argv, mixed=command.mixed, starts_command=command.starts_command)
     except UnknownOption as error:

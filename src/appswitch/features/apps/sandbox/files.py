@@ -15,7 +15,7 @@ from appswitch.installation import contents
 from appswitch.linux import libc
 from appswitch.model.sandbox.layout import contains
 from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
-from appswitch.text.argument_parser import Parser
+from appswitch.text.argument_parser import OptionParser
 
 
 class VisibleFiles:
@@ -29,7 +29,7 @@ class VisibleFiles:
     ) -> None:
         self._sandbox = sandbox
         _check_stored_paths(sandbox)
-        values = Parser(NEEDED_OPTIONS).parse(sandbox.options(sandbox.folder))
+        values = OptionParser(NEEDED_OPTIONS).parse(sandbox.options(sandbox.folder))
         assert values is not None
         try:
             survey = Survey(SandboxRequest(values), dict(environ), "", run_dir, sandbox.folder)

@@ -23,12 +23,12 @@ from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.text import diagnostics
-from appswitch.text.argument_parser import Parser
+from appswitch.text.argument_parser import OptionParser
 from appswitch.text.command_line import RUN_DIR, UsageError, Values
 from appswitch.trap.options import KERNEL, PTRACE
 
 #: Any other option is left to Python.
-_PARSER = Parser((*run_arguments.OPTIONS, *sandbox_request.OPTIONS, RUN_DIR))
+_PARSER = OptionParser((*run_arguments.OPTIONS, *sandbox_request.OPTIONS, RUN_DIR))
 #: These bound the work for one request.
 _MAX_ARGUMENTS, _MAX_TEXT, _HOST_NAME_MAX = 1024, 32 << 10, 64
 #: Read at import, because a checkout may change before a supervisor restarts.
