@@ -57,7 +57,8 @@ def test_any_table_fits_and_keeps_its_text(seed: int) -> None:
             assert sorted("".join(" ".join(lines).split())) == sorted("".join(shown.split()))
             assert sorted(LINKS.findall(" ".join(lines))) == sorted(LINKS.findall(shown))
             if max(map(cell_len, lines)) > width:
-                assert all(size <= 4 for index, size in sizes.items() if header[index] != "LINKS")
+                narrowest = {index: size if header[index] == "LINKS" else min(size, 4) for index, size in sizes.items()}
+                assert layout.total_width(narrowest) > width
 
 
 def test_a_table_that_fits_is_as_in_a_pipe() -> None:
@@ -87,7 +88,7 @@ def test_a_command_gets_one_line() -> None:
 
 
 def test_a_link_that_is_wider_than_the_terminal_stays_whole() -> None:
-    assert LINK in table(["PART", "LINKS"], [["web", LINK]], 30).split()
+    assert table(["STATE", "LINKS"], [["ready", LINK]], 30).split() == ["STATE", "LINKS", "ready", LINK]
 
 
 def test_a_followed_table_fits() -> None:

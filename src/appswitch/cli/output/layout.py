@@ -43,6 +43,8 @@ def fit(header: Cells, rows: Sequence[Cells], width: int, droppable: Sequence[st
             del sizes[index]
     sentences = [index for index in sizes if header[index] in _TEXT_COLUMNS]
     without_links = [index for index in sizes if not any(_is_link(row[index]) for row in rows)]
+    if total_width(sizes | {index: min(sizes[index], _NARROWEST) for index in without_links}) > width:
+        without_links = []  # the lines are too long anyway, so no word is split in vain
     for columns, least in ((sentences, _NARROWEST_TEXT), (without_links, _NARROWEST)):
         while total_width(sizes) > width and (wide := [index for index in columns if sizes[index] > least]):
             sizes[max(wide, key=sizes.__getitem__)] -= 1
