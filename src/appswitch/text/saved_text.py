@@ -15,4 +15,4 @@ def decode(data: bytes) -> str:
         raise NotText(error.object.count(b"\n", 0, error.start) + 1) from None
     if "\0" in text:
         raise NotText(text.count("\n", 0, text.index("\0")) + 1)
-    return text
+    return text.replace("\n\ufeff", "\n")  # files that were joined have a mark each

@@ -50,3 +50,7 @@ def test_another_encoding_is_refused_with_the_name_of_the_file_and_the_remedy(tm
 def test_the_error_names_the_line(data: bytes) -> None:
     with pytest.raises(saved_text.NotText, match="line 3 "):
         saved_text.decode(data)
+
+
+def test_joined_files_lose_each_byte_order_mark() -> None:
+    assert saved_text.decode("A=1\r\n".encode("utf-8-sig") + "B=2\n".encode("utf-8-sig")) == "A=1\r\nB=2\n"
