@@ -28,13 +28,22 @@ def is_affected_by(environment: Mapping[bytes, bytes]) -> bool:
     return any(name.startswith(b"PYTHON") and name not in _HARMLESS for name in environment)
 
 
-def command(entry: Sequence[str], arguments: Sequence[str]) -> list[str]:
-    """Return the argv that runs `appswitch` with these arguments, in an interpreter that ignores the variables.
+def library_folders() -> list[str]:
+    """Return the folders of PYTHONPATH if that leads to this package, as after `pip install --target`, or else none.
 
-    `entry` is what tells Python to run it, such as the script's path. That is replaced if only PYTHONPATH may lead to
-    the package, as after `pip install --target`.
+    They then belong to the installation, and may have its libraries. They are searched last, so they replace no module.
     """
-    if _PACKAGE_PARENT in map(os.path.abspath, filter(None, os.environ.get("PYTHONPATH", "").split(os.pathsep))):
-        code = f"import sys; sys.path.insert(0, {_PACKAGE_PARENT!a}); from appswitch.__main__ import main"
-        entry = ["-P", "-c", f"{code}; sys.exit(main())"]
+    folders = [os.path.abspath(folder) for folder in os.environ.get("PYTHONPATH", "").split(os.pathsep) if folder]
+    return folders if _PACKAGE_PARENT in folders else []
+
+
+def command(entry: Sequence[str], arguments: Sequence[str], module: str = "appswitch") -> list[str]:
+    """Return the argv that runs a module with these arguments, in an interpreter that ignores the variables.
+
+    `entry` is what tells Python to run it, such as a script's path. That is replaced if it may need PYTHONPATH.
+    """
+    if folders := library_folders():
+        search_path = f"[{_PACKAGE_PARENT!a}, *sys.path, *{folders!a}]"
+        code = f"import runpy, sys; sys.path = {search_path}; runpy.run_module({module!a}, run_name='__main__')"
+        entry = ["-P", "-c", code]
     return [sys.executable, *options(), *entry, *arguments]

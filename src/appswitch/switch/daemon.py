@@ -17,4 +17,5 @@ def succeed(memory: int) -> None:
     """Run the keeper with all features. `memory` is the memfd with the state of the previous keeper."""
     if interpreter.is_affected_by(os.environb):  # the previous release may have passed no -E
         os.execv(sys.executable, [sys.executable, *interpreter.options(), *sys.orig_argv[1:]])
+    sys.path += interpreter.library_folders()
     startup.succeed(memory, import_module("appswitch.assembly").FEATURES)

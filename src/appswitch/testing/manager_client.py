@@ -15,7 +15,6 @@ import os
 import select
 import socket
 import subprocess
-import sys
 from collections.abc import Sequence
 from typing import Any
 
@@ -23,6 +22,7 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
+from appswitch.installation import interpreter
 from appswitch.linux import libc
 
 #: The start of the name of each manager's directory.
@@ -34,6 +34,7 @@ ENCLOSING_DIRECTORY = os.environ.get(DIRECTORY_VARIABLE)
 #: Debuggers such as debugpy add themselves to each Python that is started directly. With their threads, the switch
 #: could not create its user namespace.
 _THROUGH_SHELL = ("/bin/sh", "-c", 'exec "$@"', "sh")
+_REAPER = "appswitch.testing.reaper"
 
 
 class ManagerClient:
@@ -80,7 +81,7 @@ class ManagerClient:
 def start_manager(up_options: Sequence[str]) -> ManagerClient:
     """Start a manager with its switch. Both end when this process does. Raises SwitchError."""
     with libc.closing_fd(_copy_stderr()) as stderr, libc.closing_fd(os.pidfd_open(os.getpid())) as owner:
-        reaper = [sys.executable, "-P", "-m", "appswitch.testing.reaper", str(os.getpid()), str(owner), str(stderr)]
+        reaper = interpreter.command(["-P", "-m", _REAPER], [str(os.getpid()), str(owner), str(stderr)], _REAPER)
         started = subprocess.run(
             [*_THROUGH_SHELL, *reaper, *up_options],
             stdin=subprocess.DEVNULL,

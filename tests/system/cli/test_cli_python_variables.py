@@ -1,6 +1,8 @@
 """The user's PYTHON… variables reach programs, and change nothing in AppSwitch."""
 
+import os
 import sys
+import sysconfig
 from pathlib import Path
 
 import pytest
@@ -57,14 +59,24 @@ def test_the_debug_variable_lets_them_apply(new_switch):
 
 
 @pytest.mark.slow
-def test_a_package_that_only_pythonpath_leads_to_is_still_found(new_switch):
-    """As after `pip install --target`. The interpreter has the libraries, but not AppSwitch."""
+def test_an_installation_that_only_pythonpath_leads_to_is_still_found(new_switch):
+    """As with Nix or Spack, which give each library a folder. This interpreter has none of them."""
     switch = new_switch()
-    env = variables(switch)
-    env["PYTHONPATH"] += f":{contents.PATH}"
-    words = [sys.executable, "-S", "-P", "-m", "appswitch", "version"]
-    version = switch.start(words, "version", modes.MYSELF, env)
-    assert (version.wait(), version.errors()) == (0, "")
+    env = variables(switch, ["json"])
+    env["PYTHONPATH"] += f":{contents.PATH}:{sysconfig.get_path('purelib')}"
+    entry = [os.path.realpath(sys.executable), "-P", "-m", "appswitch"]
+    for words in (["up", *switch.mode.up_options], ["up", "--upgrade", "--keep-settings"]):
+        up = switch.start([*entry, *words], "up", modes.MYSELF, env)
+        assert up.wait() == 0, up.errors()
+    assert_works(switch, env, switch.command_line([])[:1])
+
+
+@pytest.mark.slow
+def test_the_private_switch_of_a_test_ignores_them(new_switch):
+    script = "from appswitch.testing import Network\nwith Network(): pass"
+    env = {"PYTHONIOENCODING": "utf-16", DEBUG_VARIABLE: ""}
+    program = new_switch().start([sys.executable, "-c", script], "test", modes.MYSELF, env)
+    assert program.wait() == 0
 
 
 @pytest.mark.slow
