@@ -212,3 +212,11 @@ def test_the_short_help_of_other_commands() -> None:
     app_up = load("app").subcommands["up"]
     for arguments, text in (([], help.short_overview(COMMANDS)), (["app", "up"], help.short_help_text(app_up))):
         assert subprocess.check_output([installed_command(), *arguments, "-h"], text=True) == f"{text}\n"
+
+
+def test_python_starts_despite_variables_that_would_stop_it() -> None:
+    """No Python code can help here, because the interpreter fails before it runs any."""
+    env = {"PYTHONHOME": "/nonexistent", "PYTHONHASHSEED": "none"}
+    command = [installed_command(), "version"]
+    assert subprocess.run(command, env=env, capture_output=True).returncode == 0
+    assert subprocess.run(command, env=env | {"APPSWITCH_DEBUG_PYTHON": "1"}, capture_output=True).returncode == 1
