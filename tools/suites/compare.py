@@ -5,14 +5,14 @@ from collections.abc import Callable, Collection, Sequence
 from .exceptions import reasons
 from .lanes import NATIVE, Lane, Place
 from .outcomes import ABSENT, Outcomes, differences
-from .verdicts import Judged, L, judge
+from .verdicts import Judged, judge
 
 RERUNS = 3
 
 Rerun = Callable[[Sequence[str]], Outcomes]
 
 
-def beside_native(
+def beside_native[L](
     lane: L,
     module: str,
     natively: Outcomes,

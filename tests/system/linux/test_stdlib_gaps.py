@@ -40,6 +40,8 @@ ALWAYS_PRESENT = {
         set_inheritable seteuid setgroups setpriority setresgid setresuid setsid splice stat stat_result statvfs
         strerror symlink sync sysconf tcgetpgrp truncate ttyname umask uname unlink urandom utime waitid waitpid
         waitstatus_to_exitcode write writev readv preadv major EFD_SEMAPHORE
+        setns unshare CLONE_FILES CLONE_NEWIPC CLONE_NEWNET CLONE_NEWNS CLONE_NEWUSER CLONE_NEWUTS
+        timerfd_create timerfd_settime TFD_CLOEXEC TFD_NONBLOCK
     """,
     "resource": (
         "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_MEMLOCK RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit"
