@@ -69,7 +69,8 @@ class Versions:
         """Compile the released version's BPF programs, for its kernel generator."""
         needs.need("clang")
         needs.extract(self._place, "native/bpf", "tools/build_bpf.py")
-        subprocess.run([sys.executable, self._place / "tools/build_bpf.py"], check=True)
+        environment = {"PATH": PATH, "PYTHONPATH": str(self._place / "src")}
+        subprocess.run([sys.executable, self._place / "tools/build_bpf.py"], env=environment, check=True)
 
     def build_native(self) -> None:
         """Compile the released version's core and launcher. Call this before `released`."""
