@@ -12,10 +12,10 @@ def main() -> int:
 
     if sys.platform != "linux":
         sys.exit("appswitch: this command needs Linux: run it in a Linux virtual machine")
-    if not sys.flags.ignore_environment:
-        _ignore_python_variables()
     gc.disable()  # imports create many objects, but hardly any garbage
     _leave_installation_to_its_owner()
+    if not sys.flags.ignore_environment:
+        _ignore_python_variables()
     if sys.argv[1:2] == ["--build-sandbox"]:
         import os
 

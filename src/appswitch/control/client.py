@@ -139,6 +139,9 @@ class ControlConnection:
 class RestrictedConnection(ControlConnection):
     """A connection from inside a sandbox, where the switch's run directory does not exist."""
 
+    def check_release(self) -> None:
+        """Check nothing, because this socket does not tell the release. Its few requests change nothing in a switch."""
+
     def request_descriptor(self, request: ControlRequest) -> int:
         """Send a request whose reply has one descriptor, and return that. Raises SwitchError as `request` does."""
         reader = wire.MessageReader()
