@@ -145,6 +145,11 @@ void stop_builder(const struct launch *launch);
 void begin_sandbox(struct launch *launch);
 void finish_sandbox(const struct launch *launch);
 
+/* signals.c */
+void ignore_write_signals(void);
+void restore_write_signals(void);
+char *ignored_signals_option(void);
+
 /* program.c */
 bool find_program(const char *name, char path[PATH_MAX]);
 bool may_need_privileges(const char *path);

@@ -4,7 +4,6 @@
  * kernel would have.
  */
 #include "launcher.h"
-#include <signal.h>
 #include <sys/prctl.h>
 
 enum { MAX_VARIABLES = 1024 };
@@ -41,8 +40,6 @@ static void run(char **argv)
     static struct launch launch;
     char path[PATH_MAX];
     launch.arguments = arguments;
-    signal(SIGPIPE, SIG_IGN); /* as in Python */
-    signal(SIGXFSZ, SIG_IGN);
     if (!is_ordinary_process() || !connect_to_switch(&launch.control, arguments))
         return;
     char **command = ask_for_command(&launch);
@@ -78,6 +75,7 @@ int main(int argc, char **argv)
 {
     if (argc < 3)
         fail(FAILED, "this is the interpreter of the `appswitch` command: run that instead");
+    ignore_write_signals();
     if (argc > 4 && !strcmp(argv[3], "run"))
         run(argv);
     exec_python(argv);

@@ -1,6 +1,5 @@
 /* Finds the program on PATH and executes it, as launch/execution.py does, or executes Python. */
 #include "launcher.h"
-#include <signal.h>
 
 static bool is_executable(const char *path)
 {
@@ -44,8 +43,7 @@ bool may_need_privileges(const char *path)
 void exec_program(char *path, char **command)
 {
     const char *name = command[0];
-    signal(SIGPIPE, SIG_DFL);
-    signal(SIGXFSZ, SIG_DFL);
+    restore_write_signals();
     execv(path, command);
     if (errno == ENOEXEC) {
         command[-1] = "/bin/sh";
@@ -65,12 +63,14 @@ void exec_python(char **argv)
     size_t count = 0;
     while (argv[count])
         count++;
-    char **python = calloc(count + 2, sizeof *python), **next = python, *space = strchr(argv[1], ' ');
+    char **python = calloc(count + 3, sizeof *python), **next = python, *space = strchr(argv[1], ' ');
     if (!python)
         fail(FAILED, "cannot execute Python: out of memory");
     *next++ = argv[1];
     if (!debugging || !*debugging)
         *next++ = "-E";
+    if ((*next = ignored_signals_option()))
+        next++;
     if (space) {
         *space = '\0';
         *next++ = space + 1;

@@ -3,6 +3,7 @@
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import errno
 import os
+import sys
 lazy from collections.abc import Mapping, Sequence
 lazy from typing import NoReturn
 
@@ -14,6 +15,8 @@ EXIT_NOT_FOUND = 127
 _SHELL = "/bin/sh"
 # CPython ignores these signals at startup (Python/pylifecycle.c), whatever their inherited disposition was.
 _IGNORED_BY_PYTHON = (_signal.SIGPIPE, _signal.SIGXFSZ)
+#: The compiled launcher lists those that were ignored already in this -X option of Python (native/launcher/signals.c).
+_IGNORED_OPTION = "appswitch_ignored"
 
 
 class NotFound(Exception):
@@ -44,13 +47,22 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
     raise NotFound(f"{name}: not found on PATH")
 
 
-def exec_program(path: str, argv: Sequence[str], environment: Mapping[bytes, bytes]) -> NoReturn:
-    """Execute the program in this process, with the inherited signal dispositions. Raises NotFound or NotExecutable.
+def inherited_ignored_signals() -> list[int]:
+    """Return which of the signals that Python ignores were inherited so. Without the launcher, none is known to be."""
+    listed = str(sys._xoptions.get(_IGNORED_OPTION, "")).split(",")
+    return [number for number in _IGNORED_BY_PYTHON if str(number) in listed]
 
-    The two signals that Python ignores are reset to the default, because their inherited disposition is unknown.
-    """
+
+def restore_signals() -> None:
+    """Give the signals that Python ignores their inherited dispositions. Call this right before an exec."""
+    ignored = inherited_ignored_signals()
     for number in _IGNORED_BY_PYTHON:
-        _signal.signal(number, _signal.SIG_DFL)
+        _signal.signal(number, _signal.SIG_IGN if number in ignored else _signal.SIG_DFL)
+
+
+def exec_program(path: str, argv: Sequence[str], environment: Mapping[bytes, bytes]) -> NoReturn:
+    """Execute the program in this process, with the inherited signal dispositions. Raises NotFound or NotExecutable."""
+    restore_signals()
     try:
         try:
             os.execve(path, list(argv), environment)

@@ -11,7 +11,7 @@ from typing import NoReturn
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RUN_DIR_VARIABLE
-from appswitch.launch.execution import EXIT_FAILURE
+from appswitch.launch.execution import EXIT_FAILURE, restore_signals
 from appswitch.testing.manager_client import DIRECTORY_VARIABLE, start_manager
 from appswitch.testing.options import appswitch_command
 
@@ -30,6 +30,7 @@ def execute_inside(run_flags: Sequence[str], command: Sequence[str], *, try_firs
         _try_run(run_flags, environment)
     argv = [*appswitch_command(), "run", *run_flags, "--", *command]
     sys.stdout.flush()
+    restore_signals()
     os.execve(argv[0], argv, environment)
 
 

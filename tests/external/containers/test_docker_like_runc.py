@@ -35,6 +35,15 @@ def test_ipv6_is_off_where_the_engine_has_it_off(docker: Machine) -> None:
 
 
 @pytest.mark.extended
+def test_signals_are_ignored_and_blocked_as_with_runc(docker: Machine) -> None:
+    look = "grep -E '^Sig(Blk|Ign)' /proc/self/status"
+    assert docker.sh(f"{RUN} --rm {BOX} {look}") == docker.sh(f"{PLAIN} --rm {BOX} {look}")
+    plain = docker.sh(f"{PLAIN} -d {BOX} sleep inf")
+    assert docker.sh(f"docker exec web {look}") == docker.sh(f"docker exec {plain} {look}")
+    docker.sh(f"docker rm -f {plain}")
+
+
+@pytest.mark.extended
 def test_devices_are_as_in_sysfs_and_carry_datagrams_beyond_their_mtu(docker: Machine) -> None:
     options = "--ipv6 --subnet 172.29.0.0/24 --subnet fd00:29::/64 -o com.docker.network.driver.mtu=1400"
     docker.sh(f"docker network create {options} small")

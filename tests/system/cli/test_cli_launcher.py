@@ -69,7 +69,7 @@ def unusual_process() -> None:
     os.umask(0o077)
     resource.setrlimit(resource.RLIMIT_NOFILE, (100, 200))
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1, signal.SIGCHLD])
-    for number in (signal.SIGHUP, signal.SIGINT, signal.SIGPIPE):
+    for number in (signal.SIGHUP, signal.SIGINT):  # Python alone cannot know of SIGPIPE: see test_cli_signals.py
         signal.signal(number, signal.SIG_IGN)
 
 

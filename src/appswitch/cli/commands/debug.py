@@ -1,7 +1,6 @@
 """`appswitch debug`: frees a running program from its signal tracer, so that a debugger or profiler can attach."""
 
 import signal
-import subprocess
 import threading
 import time
 from collections.abc import Sequence
@@ -15,6 +14,7 @@ from appswitch.cli.parsing.options import RUN_DIR, Command, UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AdmitDebugger, Inspect
+from appswitch.launch.foreground import start_child
 
 #: Seconds within which the tracers must have exited. A stopped one resumes by itself sooner.
 _EXIT_TIMEOUT = 10.0
@@ -85,7 +85,7 @@ def _run(command: Sequence[str]) -> int:
         if signal.getsignal(number) != signal.SIG_IGN:
             signal.signal(number, lambda *_: None)
     try:
-        debugger = subprocess.Popen(command, close_fds=False)
+        debugger = start_child(command)
     except FileNotFoundError:
         return print_stderr(printable(f"{command[0]} is not found: install it, or give its path"), 127)
     except OSError as error:

@@ -6,7 +6,7 @@ import signal
 import subprocess
 import sys
 import traceback
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
 from typing import IO, NoReturn
@@ -43,6 +43,11 @@ def start(
     If the installation has changed, another version or none would be executed. The child then runs the command from
     the modules that this process has pinned, and never reaches Popen's exec.
     """
+    prepare: Callable[[], None] | None = None  # Popen is quicker without, and then restores the default signals
+    if pinning.has_changed():
+        prepare = partial(_run_pinned, arguments, env)
+    elif execution.inherited_ignored_signals():
+        prepare = execution.restore_signals
     return subprocess.Popen(
         [*own_command(), *arguments],
         stdin=stdin,
@@ -51,7 +56,7 @@ def start(
         cwd=folder,
         env=env,
         start_new_session=True,
-        preexec_fn=partial(_run_pinned, arguments, env) if pinning.has_changed() else None,
+        preexec_fn=prepare,
     )
 
 

@@ -6,7 +6,6 @@ the application. `has_joined` means that it was already up. A "distributed" copy
 
 import os
 import signal
-import subprocess
 import time
 from collections.abc import Callable
 from contextlib import closing, suppress
@@ -37,6 +36,7 @@ from appswitch.features.apps.file import releases
 from appswitch.features.apps.keyboard import Keyboard
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import APP_VARIABLE, Plan, select_instances
+from appswitch.launch.foreground import start_child
 from appswitch.linux.process import signalling
 from appswitch.model.apps.url_names import localhost_url
 
@@ -366,8 +366,7 @@ def _run_and_wait(argv: list[str], env: dict[str, str]) -> int:
             warn(str(denial))
 
     with handling_signals(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        child = subprocess.Popen(argv, env=env, close_fds=False)
+        child = start_child(argv, env)
         forwarded = unless_ignored(signal.SIGTERM, signal.SIGHUP)
         with handling_signals(forward, forwarded):
             code = child.wait()
