@@ -30,6 +30,17 @@ def test_both_sides_see_names_and_virtual_addresses(shared: GeneratorSwitch, act
 
 
 @pytest.mark.slow
+def test_a_listener_reports_its_queue_and_backlog(actor: Actors) -> None:
+    program = actor("queued")
+    for port, address, host in ((80, "0.0.0.0", "queued"), (81, "::", "::1")):
+        program(f"listener = listen({port}, {address!r}, backlog=50)")
+        program(f"clients = [call({host!r}, {port}) for _ in range(3)]")
+        assert program("queue_of(listener, 3)") == [3, 50]
+        program("take(listener); listener.listen(70)")
+        assert program("queue_of(listener)") == [2, 70]
+
+
+@pytest.mark.slow
 @pytest.mark.security
 def test_policy_and_balancing(actor: Actors) -> None:
     for text in "ab":

@@ -210,6 +210,19 @@ def test_deferred_connections_wait_for_space_in_a_full_queue(web, way):
     assert sorted(site.server("[take(l)[0].recv(9).decode() for _ in range(6)]")) == names
 
 
+@pytest.mark.parametrize("way", WAYS[1:])
+def test_a_listeners_queue_counts_each_client_once_it_is_not_deferred(web, way):
+    site = web(way)
+    assert site.connect("early") is None
+    assert site.server("queue_of(l, 1)") == [1, 16]
+    site.server(f"take(l); {defer(100)}")
+    assert [site.connect(name) for name in ("idle", "speaking")] == [None] * 2
+    site.send("speaking", "hello")
+    assert site.server("queue_of(l, 1)") == [1, 16]
+    site.server("take(l)")
+    assert site.server("queue_of(l)") == [0, 16]
+
+
 def test_a_closed_listener_that_deferred_refuses(web):
     site = web("same_host", defer(100))
     site.server("other = listen(0); other.setsockopt(IPPROTO_TCP, TCP_DEFER_ACCEPT, 9)")

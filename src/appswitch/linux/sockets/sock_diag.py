@@ -74,11 +74,26 @@ def unix_queues(netlink: socket.socket) -> dict[int, int]:
     return {_number(body, _UNIX_COOKIE): length for body in bodies if (length := _number(body, _UNIX_QUEUE))}
 
 
-def is_unix_queue_full(netlink: socket.socket, inode: int, cookie: int) -> bool:
-    """Return whether a Unix listener's accept queue is full. It is not if the listener is closed or shut down."""
+class ListenQueue(NamedTuple):
+    """The number of connections that wait at a listener, and its backlog."""
+
+    length: int = 0
+    backlog: int = 0
+
+
+def unix_queue(netlink: socket.socket, inode: int, cookie: int) -> ListenQueue:
+    """Return the accept queue of one Unix listener, or zeros if it is closed or shut down."""
     request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, LISTEN, inode, _SHOW_QUEUE, cookie.to_bytes(8, "little"))
     body = _lookup(netlink, request)
-    return bool(body) and _number(body, _UNIX_QUEUE) > _number(body, _UNIX_BACKLOG) and not _is_shut_down(body)
+    if not body or _is_shut_down(body):
+        return ListenQueue()
+    return ListenQueue(_number(body, _UNIX_QUEUE), _number(body, _UNIX_BACKLOG))
+
+
+def is_unix_queue_full(netlink: socket.socket, inode: int, cookie: int) -> bool:
+    """Return whether a Unix listener's accept queue is full. It is not if the listener is closed or shut down."""
+    queue = unix_queue(netlink, inode, cookie)
+    return queue.length > queue.backlog
 
 
 class UnixPeer(NamedTuple):

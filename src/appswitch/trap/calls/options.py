@@ -6,14 +6,16 @@ left to the kernel, but are noted (`touch`) so that connect() can copy them.
 """
 
 import errno
+import os
 import select
 import socket
+import struct
 from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 from typing import NamedTuple
 
 from appswitch.launch.namespace_setup import DEVICE
-from appswitch.linux.sockets import sockopt
+from appswitch.linux.sockets import sock_diag, sockopt
 from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
 from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
@@ -62,6 +64,8 @@ REUSEPORT = {(SOL_SOCKET, name) for name in sockopt.REUSEPORT_PROGRAMS}
 
 _UNSET = bytes(4)
 _TCP_CLOSE_WAIT = 8  # a state, which is the first byte of struct tcp_info
+#: The fields tcpi_unacked and tcpi_sacked of that struct, in which a listener reports its queue's length and backlog.
+_QUEUE_OFFSET, _QUEUE = 24, struct.Struct("=II")
 #: The SO_PRIORITY that each type of service implies (ip(7); ip_tos2prio in net/ipv4/route.c).
 _PRIORITY_OF_TOS = (0, 0, 0, 0, 2, 2, 2, 2, 6, 6, 6, 6, 4, 4, 4, 4)
 _DEVICES = (b"", b"lo", DEVICE.encode())
@@ -250,10 +254,27 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if isinstance(value, int):  # the requested length was 0
             value = b""
     value = value[:length]
+    if (level, name) == _INFO and listening:
+        value = _with_queue(value, _queue_of(worker, program, call, cookie))
     if (level, name) == _INFO and value and _is_shut_down(program, call):
         value = bytes([sockopt.TCP_CLOSE if listening else _TCP_CLOSE_WAIT]) + value[1:]
     program.write(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
     program.reply(call)
+
+
+def _queue_of(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> sock_diag.ListenQueue:
+    """Return the queue of the Unix listener with this cookie, which is the call's socket or has replaced that."""
+    with program.socket_of(call) as sock:
+        if cookie_of(sock) == cookie:
+            inode = os.fstat(sock.fileno()).st_ino
+        else:
+            inode = sock_diag.unix_listener_inodes(worker.diag).get(cookie, 0)
+    return sock_diag.unix_queue(worker.diag, inode, cookie)
+
+
+def _with_queue(info: bytes, queue: sock_diag.ListenQueue) -> bytes:
+    """Return a listener's struct tcp_info, which may be cut short anywhere, with this queue."""
+    return (info[:_QUEUE_OFFSET] + _QUEUE.pack(*queue) + info[_QUEUE_OFFSET + _QUEUE.size :])[: len(info)]
 
 
 def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -399,6 +420,8 @@ def _prepare_get(worker: Worker, program: TrappedProgram, call: Call, level: int
     try:
         cookie = cookie_of(sock)
         if (end := end_or_blank(worker, program, sock)) is None:
+            if (level, name) == _INFO and (replacement := worker.listeners.replacement_for(cookie)) is not None:
+                cookie = replacement.cookie  # this is a duplicate from before listen(), and has no queue of its own
             return _emulated_listener(worker, cookie, sock)
         asks_destination = name == sockopt.SO_ORIGINAL_DST and is_netfilter(level, name)
         if asks_destination and program.network.tracks_original_destination(sock):

@@ -70,6 +70,16 @@ def take(listener):
     return sock, address
 
 
+def queue_of(listener, length=None):
+    """The queue's length and the backlog in TCP_INFO. With `length`, wait for at most TIMEOUT until it is that long."""
+    deadline = time.monotonic() + TIMEOUT
+    while True:
+        found = struct.unpack("24x2I", listener.getsockopt(IPPROTO_TCP, TCP_INFO, 32))
+        if length in (None, found[0]) or time.monotonic() > deadline:
+            return found
+        time.sleep(0.01)
+
+
 def story(sock):
     """[own address, peer's address] as text and port, whatever else the family adds."""
     return [list(sock.getsockname()[:2]), list(sock.getpeername()[:2])]

@@ -206,6 +206,28 @@ def state_of_the_connection() -> object:
 
 
 @scene
+def queue_of_a_listener() -> object:
+    """TCP_INFO has the queue's length and the backlog, also in a duplicate from before listen(), and when cut short."""
+
+    def queue(sock: socket.socket, size: int = 104) -> str:
+        return sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, size)[24:32].hex()
+
+    listener = socket.socket()
+    listener.bind((HOST, 0))
+    duplicate = listener.dup()
+    listener.listen(1)
+    found = [queue(listener)]
+    clients = [socket.create_connection(listener.getsockname()) for _ in range(2)]
+    found += [queue(duplicate), *(queue(listener, size) for size in (8, 24, 25, 30, 104))]
+    clients[0].close()
+    found.append(queue(listener))
+    listener.listen(-1)
+    found.append(queue(listener))
+    listener.shutdown(socket.SHUT_RD)
+    return found, queue(listener)
+
+
+@scene
 def lengths_and_pointers() -> object:
     client, _ = pair()
     fd = client.fileno()
