@@ -51,12 +51,14 @@ def test_inspect_names_the_option_once_a_ring_is_denied(shared, actor, ring_acto
 
 def test_results_are_the_native_ones(ring_actor, native):
     program = ring_actor()
-    single_issuer, deferred, flag = 1 << 12, 1 << 13, 1 << 9
+    attach, cooperative, flag = 1 << 5, 1 << 8, 1 << 9
     for code in (
         "Ring(entries=100).params.raw.hex()",
-        f"(ring := Ring({single_issuer | deferred | flag})).params.raw.hex(), read_file(ring)",
+        f"(ring := Ring({cooperative | flag})).params.raw.hex(), read_file(ring)",
+        f"os.dup2(ring.fd, 99), (ring := Ring({attach}, attached=99)).params.raw.hex(), read_file(ring)",
+        f"[result_of(Ring, {attach}, 4, fd) for fd in (0, 999, -1)]",
         "os.get_inheritable(Ring().fd)",
-        f"result_of(Ring, {deferred})",
+        f"result_of(Ring, {flag})",
         "result_of(Ring, 1 << 30)",
         "result_of(Ring, 0, 0)",
         "result_of(Ring, 0, 1 << 20)",
@@ -67,6 +69,12 @@ def test_results_are_the_native_ones(ring_actor, native):
         "result_of(Ring)",
     ):
         assert program(code) == native(code), code
+
+
+def test_flags_that_a_ring_would_lack_are_refused(ring_actor):
+    single_issuer, deferred = 1 << 12, 1 << 13
+    code = f"[result_of(Ring, flags) for flags in {single_issuer, single_issuer | deferred}]"
+    assert ring_actor()(code) == ["EINVAL"] * 2
 
 
 def test_many_threads_get_rings_and_no_process_remains(shared, ring_actor):

@@ -23,7 +23,13 @@ def test_network_operations_and_unknown_ones_are_forbidden():
 
 
 def test_flags_that_would_use_the_creator_or_are_unknown_are_refused():
-    assert [bit for bit in range(32) if rings.setup_flags(1 << bit) is None] == [1, 2, 6, 13, 14, 15, *range(18, 32)]
+    refused = [bit for bit in range(32) if rings.setup_flags(1 << bit) is None]
+    assert refused == [1, 2, 6, 12, 13, 14, 15, *range(18, 32)]
+
+
+def test_no_flag_is_dropped_but_the_one_that_the_worker_checks():
+    accepted = sum(1 << bit for bit in range(32) if rings.setup_flags(1 << bit) is not None)
+    assert rings.setup_flags(accepted) == accepted - rings.ATTACH_WQ
 
 
 @pytest.mark.parametrize(("disabled", "expected"), [(0, [False, False]), (1, [False, True]), (2, [True, True])])

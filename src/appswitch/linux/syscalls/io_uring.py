@@ -15,7 +15,7 @@ from appswitch.linux.process.threads import call_in_thread
 PARAMS_SIZE = 120
 #: The start of that struct, without its outputs: cq_entries, flags, the polling thread's settings, and the rest.
 _INPUTS = struct.Struct("=4xII8s4x16s")
-_FLAGS = slice(8, 12)
+_FLAGS, _WQ_FD = slice(8, 12), slice(24, 28)
 _CQSIZE, _R_DISABLED = 1 << 3, 1 << 6
 #: The opcodes of io_uring_register(2) that are used here.
 _PROBE, _RESTRICTIONS, _ENABLE_RINGS = 8, 11, 12
@@ -30,6 +30,11 @@ MAX_PROBE_ENTRIES = 256
 
 def flags_of(params: bytes) -> int:
     return int.from_bytes(params[_FLAGS], "little")
+
+
+def attached_descriptor(params: bytes) -> int:
+    """Return the descriptor that IORING_SETUP_ATTACH_WQ refers to."""
+    return int.from_bytes(params[_WQ_FD], "little")
 
 
 def with_flags(params: bytes, flags: int) -> bytes:

@@ -16,12 +16,13 @@ _CONNECTING = frozenset({9, 13, 16, 26, 47, 48})
 #: higher ones, because some need no ring.
 REGISTER_OPCODES = frozenset(range(32)) - {27, 28}
 
-_COOP_TASKRUN, _SINGLE_ISSUER, _DEFER_TASKRUN, _ATTACH_WQ = 1 << 8, 1 << 12, 1 << 13, 1 << 5
 #: IOPOLL, CQSIZE, CLAMP, SUBMIT_ALL, COOP_TASKRUN, TASKRUN_FLAG, SQE128, CQE32, NO_SQARRAY and HYBRID_IOPOLL.
 #: SQPOLL must never be among them, because its thread would act with the creator's descriptors, memory and network.
+#: SINGLE_ISSUER, DEFER_TASKRUN, NO_MMAP and REGISTERED_FD_ONLY would tie the ring to its creator too. R_DISABLED would
+#: hand it over before its restrictions apply. Flags of later kernels stay refused until they have been reviewed.
 _PASSED_FLAGS = sum(1 << bit for bit in (0, 3, 4, 7, 8, 9, 10, 11, 16, 17))
-#: These refer to the creating process, and only save time.
-_DROPPED_FLAGS = _SINGLE_ISSUER | _DEFER_TASKRUN | _ATTACH_WQ
+#: Without SQPOLL, the kernel only checks that this flag comes with a ring's descriptor. The worker does that instead.
+ATTACH_WQ = 1 << 5
 
 
 def operations(supported: frozenset[int], *, has_hooks: bool) -> frozenset[int]:
@@ -31,11 +32,7 @@ def operations(supported: frozenset[int], *, has_hooks: bool) -> frozenset[int]:
 
 def setup_flags(requested: int) -> int | None:
     """Return the flags with which to create a ring, or None if the request must fail as on a kernel that lacks one."""
-    if requested & ~(_PASSED_FLAGS | _DROPPED_FLAGS):
-        return None
-    if requested & _DEFER_TASKRUN:  # TASKRUN_FLAG needs either that or COOP_TASKRUN
-        return requested & _PASSED_FLAGS | _COOP_TASKRUN if requested & _SINGLE_ISSUER else None
-    return requested & _PASSED_FLAGS
+    return None if requested & ~(_PASSED_FLAGS | ATTACH_WQ) else requested & _PASSED_FLAGS
 
 
 def is_disabled_for(groups: Collection[int], disabled: int, allowed_group: int) -> bool:

@@ -44,6 +44,8 @@ def setup(worker: Worker, program: TrappedProgram, call: Call) -> None:
     requested = io_uring.flags_of(params)
     if (flags := rings.setup_flags(requested)) is None:
         raise Failure(errno.EINVAL)
+    if requested & rings.ATTACH_WQ:
+        _require_ring(call, io_uring.attached_descriptor(params), if_closed=errno.ENXIO, if_other=errno.EINVAL)
     inputs = io_uring.inputs_of(io_uring.with_flags(params, flags))
     request = RingRequest(call.a0 & _UNSIGNED, inputs, _operations(program), caller)
     creators = worker.ring_creators.setdefault(program.number, RingCreators(worker.events))
@@ -93,17 +95,23 @@ def _on_answered(creator: Creator, number: int, is_delivered: bool) -> None:
 def probe(worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Answer IORING_REGISTER_PROBE, for which the kernel would list the forbidden operations too."""
     if not call.a1 & REGISTERED_RING:
-        try:
-            link = os.readlink(f"/proc/{call.tid}/fd/{as_int(call.a0)}")
-        except FileNotFoundError:
-            raise Failure(errno.EINVAL if as_int(call.a0) == -1 else errno.EBADF) from None
-        if link != closing.RING_LINK:
-            raise Failure(errno.EOPNOTSUPP)
+        fd = as_int(call.a0)
+        _require_ring(call, fd, if_closed=errno.EINVAL if fd == -1 else errno.EBADF, if_other=errno.EOPNOTSUPP)
     if not call.a2 or (count := call.a3 & _UNSIGNED) > io_uring.MAX_PROBE_ENTRIES:
         raise Failure(errno.EINVAL)
     # The kernel also demands a buffer of zeros, but that would fail the repetition of an interrupted call.
     program.write(call, call.a2, io_uring.probe_result(_operations(program), max(io_uring.supported()), count))
     program.reply(call)
+
+
+def _require_ring(call: Call, fd: int, *, if_closed: int, if_other: int) -> None:
+    """Raise Failure with one of these errnos unless the caller's descriptor is a ring."""
+    try:
+        link = os.readlink(f"/proc/{call.tid}/fd/{fd}")
+    except FileNotFoundError:
+        raise Failure(if_closed) from None
+    if link != closing.RING_LINK:
+        raise Failure(if_other)
 
 
 def _operations(program: TrappedProgram) -> frozenset[int]:

@@ -48,8 +48,8 @@ def raw_address(host, port):
 class Ring:
     """A ring that runs one operation at a time."""
 
-    def __init__(self, flags=0, entries=4):
-        self.params = memory(bytes(8) + struct.pack("I108x", flags))
+    def __init__(self, flags=0, entries=4, attached=0):
+        self.params = memory(bytes(8) + struct.pack("I12xi92x", flags, attached))
         self.fd = system_call(SETUP, entries, self.params)
         self._sq, self._cq = struct.unpack_from("7I", self.params, 40), struct.unpack_from("6I", self.params, 80)
         (entries,) = struct.unpack_from("I", self.params)
