@@ -113,7 +113,7 @@ class _IngressDialer(Dialer):
             self._waiting = WaitingClient(context.loop, self._sock, self._on_client_gone, may_half_close=True)
             timeout = self.deadline - self._clock()
             self._unwatch_server = context.wait(self._server, select.EPOLLOUT, self._resume, timeout, self._resume)
-        elif state is State.FAILED and self._busy is not None and self._clock() < self._give_up_at:
+        elif state is State.FAILED and self._busy is not None and self._may_wait_for(self._busy):
             self._count_pending(1)
             self._set_blocked(True)
             if self._busy.remote:
@@ -132,6 +132,11 @@ class _IngressDialer(Dialer):
                 self._was_spliced = True
                 context.ingress.splices.join(self._sock, server, self.dial if self.more else None)
 
+    def _may_wait_for(self, busy: Service) -> bool:
+        """Return whether to keep waiting. A client that has sent its data and closed would not notice a reset."""
+        has_left_data = not tcp.is_established(self._sock) and tcp.has_unread_data(self._sock)
+        return self._clock() < self._give_up_at or (has_left_data and not busy.remote)
+
     def _count_pending(self, change: int) -> None:
         self._context.ingress.dialing += change
         self._target.pending.add(change)
@@ -146,7 +151,7 @@ class _IngressDialer(Dialer):
         self._count_pending(-1)
         self._busy = None
         self._has_waited = True
-        self._rows = [] if tcp.has_failed(self._sock) else self._target.order(self._client[0])
+        self._rows = [] if tcp.is_reset_and_empty(self._sock) else self._target.order(self._client[0])
         if self._rows:
             self.dial()
         else:

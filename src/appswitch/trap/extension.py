@@ -80,9 +80,13 @@ class WorkerExtension:
     def save(self) -> Iterable[tuple[int, int, list[Any]]]:
         """Return the clients that it has accepted, but not routed yet. Called when the worker exits in order.
 
-        Each is a program's number, a descriptor, and details as JSON values, which its next worker passes to `resume`.
+        Each is a program's number or NOBODY, a descriptor, and details as JSON values, which the program's next worker
+        passes to `resume`. Without that program, the first worker does.
         """
         return ()
+
+    def stop_routing(self) -> None:
+        """Let its clients wait for particular listeners. Called before `save` if no worker will route them."""
 
     def resume(self, fd: int, details: list[Any]) -> bool:
         """Take ownership of a client that the previous worker has saved. Return False if it is not the feature's."""

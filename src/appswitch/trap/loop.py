@@ -207,9 +207,10 @@ class WorkerLoop:
     def _on_message(self, _: int) -> None:
         try:
             message = self._supervisor.receive()
-        except EOFError:  # the supervisor is gone, so no worker will replace this one
+        except EOFError:  # the supervisor has dismissed this worker, and no other will replace it
             for connect in list(self._worker.background.values()):
                 self._events.guard(connect.fail, errno.ECONNREFUSED)
+            self._recovery.save_without_successor()
             self._events.send_answers()
             os._exit(0)
         except codec.MissingDescriptors:

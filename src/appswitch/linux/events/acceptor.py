@@ -12,6 +12,8 @@ from appswitch.linux.sockets.view import view
 BATCH = 32
 #: Seconds until the next attempt after the process has run out of descriptors or memory.
 RETRY_DELAY = 0.1
+#: The longest queue that a listener has. It ends `accept_all` if clients keep coming.
+_MAX_QUEUED = 65535
 _EXHAUSTED = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 
 
@@ -84,6 +86,12 @@ class Acceptor:
                 self._cancel = partial(self._loop.cancel, self._loop.call_later(self._retry_delay, self.start))
             self._on_exhausted(error)
             return False
+
+    def accept_all(self) -> None:
+        """Accept the queued connections even while it is stopped, as before the listener is closed. Raises OSError."""
+        for _ in range(_MAX_QUEUED):
+            if not self._accept_one():
+                return
 
     def _accept_one(self) -> bool:
         try:

@@ -37,9 +37,11 @@ from appswitch.switch.standby import access, holds, rescue
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot
 from appswitch.switch.supervisor.programs import attach_messages
+from appswitch.trap.events import NOBODY
 from appswitch.trap.loop import WorkerLoop
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.program import TrappedProgram
+from appswitch.trap.recovery import handover
 from appswitch.trap.supervisor_link import SupervisorLink
 
 log = logging.getLogger("appswitch.standby")
@@ -90,6 +92,8 @@ class Standby(WorkerLoop):
         self._fd_store |= {key: item for key, item in snapshot.items.items() if key in carried_over}
         for entry in entries_of(snapshot.items):
             self._adopt_program(entry, snapshot.for_worker(entry.number))
+        for key, fds in snapshot.without_program().items():
+            self._recovery.keep(NOBODY, key, fds)
         self._events.watch(listener.fileno(), lambda _: self._hand_over(listener))
         self._events.watch(sigterm_fd, lambda _: self._exit())
         if not self._worker.programs:
@@ -165,11 +169,14 @@ class Standby(WorkerLoop):
                 if uid != os.geteuid() or program_cgroup.namespace_of(pid) != procfs.network_namespace(os.getpid()):
                     log.warning("process %d cannot adopt programs: it has another user or network namespace", pid)
                     return
+                self._recovery.save_connections()
                 Snapshot.capture(self._fd_store, self._directory.run_dir, self._worker.table).send(sock)
                 if sock.recv(len(COMMIT)) == COMMIT:
                     self._exit()
         except OSError as error:
             log.warning("a switch did not adopt the programs: %s", error)
+        for key in with_prefix(self._fd_store, _WORKER_PREFIX + handover.KEY_PREFIX):  # this process delivers them
+            drop(self._fd_store, _WORKER_PREFIX + handover.KEY_PREFIX + key)
 
     def _exit(self, status: int = 0) -> NoReturn:
         self._directory.remove()

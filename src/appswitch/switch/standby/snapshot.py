@@ -27,7 +27,8 @@ from appswitch.table.connections.ends import read_ends
 from appswitch.table.store import Table
 from appswitch.trap.addresses import reserved_ports
 from appswitch.trap.answering import waiting_calls
-from appswitch.trap.recovery import inheritance, touched_log
+from appswitch.trap.events import NOBODY
+from appswitch.trap.recovery import handover, inheritance, touched_log
 
 #: Of the states (*marks*) that the service table has for a program, these are kept: health, drain and egress gateways.
 _KEPT_MARKS = CHECK, DRAIN, GATEWAY4, GATEWAY6
@@ -45,6 +46,7 @@ class Snapshot:
     state/NUMBER         {"rows": services, "marks": health, "ends": connections, "threads": with unanswered calls,
                          "touched": the options that were set on unconnected sockets}
     socket/NUMBER/KEY    the descriptors that the program's worker had stored under KEY
+    socket/0/KEY         undelivered connections that belong to no running program
     """
 
     items: FdStore = field(default_factory=dict)
@@ -85,11 +87,13 @@ class Snapshot:
             }
             items[f"state/{number}"] = StoredItem(state)
         for key, item in with_prefix(fd_store, "worker/").items():
+            own_key = key.partition("/")[2]
             if f"program/{(number := item.document['number'])}" in items:
-                own_key = key.partition("/")[2]
                 # A listener's other descriptors belong to its TCP port for other hosts.
                 fds = item.fds[:1] if own_key.startswith(reserved_ports.KEY_PREFIX) else item.fds[:]
                 items[f"socket/{number}/{own_key}"] = StoredItem({}, fds)
+            elif own_key.startswith(handover.KEY_PREFIX):
+                items[f"socket/{NOBODY}/{own_key}"] = StoredItem({}, item.fds[:])
         return cls(items)
 
     @property
@@ -117,6 +121,10 @@ class Snapshot:
             state = self.items[f"state/{number}"].document
             fds_by_key[key] = [inheritance.write(state["ends"], state["threads"], state["touched"])]
         return fds_by_key
+
+    def without_program(self) -> dict[str, list[int]]:
+        """Like `for_worker`, for the connections that belong to no program."""
+        return {key: item.fds for key, item in with_prefix(self.items, f"socket/{NOBODY}/").items()}
 
     def send(self, sock: socket.socket) -> None:
         """Send the documents in a memfd, then the descriptors, over a SOCK_SEQPACKET socket. May raise OSError."""

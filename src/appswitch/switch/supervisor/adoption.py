@@ -37,6 +37,7 @@ from appswitch.table import store
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop
 from appswitch.trap.addresses import reserved_ports
+from appswitch.trap.events import NOBODY
 from appswitch.trap.inbound import real_port
 from appswitch.trap.options import WorkerSettings
 
@@ -228,6 +229,8 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
         keeper.put(f"program/{entry.number}", item.document, item.fds)
         for key, fds in snapshot.for_worker(entry.number).items():
             keeper.put(f"worker/{entry.worker}/{key}", {"number": entry.number}, fds)
+    for key, fds in snapshot.without_program().items():
+        keeper.put(f"worker/0/{key}", {"number": NOBODY}, fds)
     programs.resume()
     programs.sync_table()
     _restore_access(context.run_dir, snapshot)

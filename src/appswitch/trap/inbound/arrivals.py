@@ -133,6 +133,12 @@ class Arrivals:
         for acceptor in _acceptors(listener):
             acceptor.accept_pending()
 
+    def take_all(self, worker: Worker) -> None:
+        """Admit all that wait at the real ports, which are about to close, even if their listeners are full."""
+        for listener in filter(None, map(worker.listeners.get, list(self._queued))):
+            for acceptor in _acceptors(listener):
+                acceptor.accept_all()
+
     def admit(
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""
     ) -> None:

@@ -43,6 +43,7 @@ from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.network import HOST_NETWORK, ProgramNetwork
 from appswitch.trap.program import TrappedProgram
+from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -62,7 +63,7 @@ class PublishedPort:
     engine_program: int
     acceptor: Acceptor = field(init=False)
     programs: set[int] = field(default_factory=set)
-    #: A connection that was accepted while every queue was full, and an instance of this worker that may get it.
+    #: A connection that was accepted while every queue was full, and an instance that may get it, if possible ours.
     held: AcceptedClient | None = None
     held_for: tuple[Service, ConnectionAddresses] | None = None
     #: The listeners that may get its connections, cached for one version of the service table.
@@ -118,6 +119,11 @@ class PublishedPorts:
         for published in self._ports.values():
             if published.held and published.held_for:
                 yield published.held[0].fileno(), *published.held_for
+
+    def take_all(self, worker: Worker) -> None:
+        """Let all clients of the full ports, which are about to close, wait for particular listeners."""
+        for published in [published for published in self._ports.values() if published.held]:
+            published.acceptor.accept_all()
 
     def _add(self, worker: Worker, published: PublishedPort) -> PublishedPort:
         on_accept = partial(self._on_accept, worker, published)
@@ -235,6 +241,11 @@ class PublishedPorts:
     # accepting --------------------------------------------------------------------------------------
 
     def _on_accept(self, worker: Worker, published: PublishedPort, fd: int, address: tuple[str, int]) -> None:
+        if published.held and published.held_for:  # only `take_all` accepts while a client is held
+            row, addresses = published.held_for
+            with contextlib.closing(published.held[0]) as earlier:
+                published.held = None
+                full_queue.put(worker, row, earlier.fileno(), addresses)
         sock = socket_of(fd)
         handshake_hold.release(fd)
         reset_on_close(sock)
@@ -265,7 +276,8 @@ class PublishedPorts:
         if full:
             published.held = accepted
             ours = [row for row in full if worker.listeners.get(row.cookie)]
-            published.held_for = (ours[-1], addresses_for(ours[-1])) if ours else None
+            awaited = (ours or full)[-1]
+            published.held_for = awaited, addresses_for(awaited)
             self._unwatch(worker, published)
             worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_held(worker, published))
             for listener in filter(None, (worker.listeners.get(row.cookie) for row in ours)):

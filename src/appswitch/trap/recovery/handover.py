@@ -2,6 +2,9 @@
 
 They travel in the buffers of each program's socket pairs, which the supervisor holds. Reading removes them, so
 each is delivered once, and no copy stays behind to delay its close.
+
+A connection outlives its client's program. So the supervisor gives the pairs of a program that has exited, and those
+that belong to no program, to the first worker, which always runs.
 """
 
 import json
@@ -14,11 +17,13 @@ from typing import Any
 
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
 from appswitch.linux.sockets.view import view
+from appswitch.model.service import Service
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import idle_seconds, reset, socket_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import UNIX
 from appswitch.trap.calls import accept
+from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import WorkerExtension
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
@@ -42,7 +47,8 @@ _ROUTE_WITH_DETAILS = "route-details"
 _LOCAL = "local"
 #: A connection waits for its client's data. Its details are the listener's row, the addresses and the client's program.
 _DEFERRED = "deferred"
-_PREFIX = "undelivered-"
+#: The start of the keys under which the pairs are stored.
+KEY_PREFIX = "undelivered-"
 #: The messages in one socket pair. An ordinary user's buffer is limited to net.core.wmem_max.
 _MESSAGES_PER_PAIR = 128
 
@@ -59,7 +65,7 @@ def save(
     for listener, fd, details in _undelivered(worker, arrivals, published):
         if listener is not None:
             by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
-    for program_number, fd, details in _local(worker):
+    for program_number, fd, details in _local(worker, published):
         by_program[program_number].append((fd, json.dumps([0, _LOCAL, *details]).encode()))
     for program_number, fd, details in _deferred(worker):
         by_program[program_number].append((fd, json.dumps([0, _DEFERRED, *details]).encode()))
@@ -76,7 +82,7 @@ def save(
                     for fd, data in items[start : start + _MESSAGES_PER_PAIR]:
                         send_with_fds(writer, data, [fd])
                 # The pid keeps a late `forget` of the previous key from dropping this one.
-                supervisor.store(f"{_PREFIX}{number}-{os.getpid()}-{start}", number, [reader.fileno()])
+                supervisor.store(f"{KEY_PREFIX}{number}-{os.getpid()}-{start}", number, [reader.fileno()])
 
 
 def _undelivered(
@@ -86,31 +92,39 @@ def _undelivered(
     listeners = worker.listeners
     for inbound in arrivals.headerless():
         yield listeners.get(inbound.group), inbound.sock.fileno(), [_HEADER, inbound.received.hex()]
-    held = [(fd, row, addresses) for fd, (row, addresses) in worker.backlog_waiters.held.items()]
-    for fd, row, addresses in [*held, *published.held()]:
+    for fd, row, addresses in _waiting_for_space(worker, published):
         if addresses.kind != UNIX:
             yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *encode_addresses(addresses)]
     for fd, path in worker.receiver.late_carriers.items():
         yield listeners.at_path(path), fd, [_ADDRESSES]
 
 
-def _local(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
+def _waiting_for_space(worker: Worker, published: PublishedPorts) -> list[tuple[int, Service, ConnectionAddresses]]:
+    return [*((fd, *held) for fd, held in worker.backlog_waiters.held.items()), *published.held()]
+
+
+def _first_served(worker: Worker, *numbers: int) -> int:
+    """Return the first of these programs that this worker serves, or NOBODY."""
+    return next((number for number in numbers if number in worker.programs), NOBODY)
+
+
+def _local(worker: Worker, published: PublishedPorts) -> Iterator[tuple[int, int, list[Any]]]:
     """Yield (program, descriptor, details) for each Unix pair, and each connection for another worker's listener."""
     connects = (each for each in worker.connecting.values() if isinstance(each, full_queue.QueuedConnect))
     connecting = {connect.theirs.fileno(): connect for connect in connects}
-    for fd, (row, addresses) in worker.backlog_waiters.held.items():
+    for fd, row, addresses in _waiting_for_space(worker, published):
         details = [encode_service(row).hex(), encode_addresses(addresses)]
         if (connect := connecting.get(fd)) is not None:
             yield connect.end.program, fd, [*details, connect.end.cookie, connect.finder.arguments()]
-        elif worker.programs and (addresses.kind == UNIX or worker.listeners.get(row.cookie) is None):
-            yield min(worker.programs), fd, details  # any of this worker's programs leads to its successor
+        elif addresses.kind == UNIX or worker.listeners.get(row.cookie) is None:
+            yield _first_served(worker, row.program), fd, details
 
 
 def _deferred(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
     """Yield (program, descriptor, details) for each connection that waits for its client's data."""
     for fd, (row, addresses, _, client) in worker.deferred.items():
-        if numbers := [number for number in (row.program, client) if number in worker.programs] or [*worker.programs]:
-            yield numbers[0], fd, [encode_service(row).hex(), encode_addresses(addresses), client]
+        details = [encode_service(row).hex(), encode_addresses(addresses), client]
+        yield _first_served(worker, row.program, client), fd, details
 
 
 def encode_addresses(addresses: ConnectionAddresses) -> list[Any]:
@@ -124,7 +138,7 @@ def decode_addresses(fields: list[Any]) -> ConnectionAddresses:
 def take(supervisor: SupervisorLink, stored: dict[str, list[int]]) -> list[tuple[int, bytes]]:
     """Remove the connections that earlier workers saved from a program's `stored` descriptors, for `resume`."""
     items = []
-    for key in [key for key in stored if key.startswith(_PREFIX)]:
+    for key in [key for key in stored if key.startswith(KEY_PREFIX)]:
         with socket.socket(fileno=stored.pop(key)[0]) as reader:
             while (message := receive_with_fds(reader, socket.MSG_DONTWAIT, 1))[0]:
                 items += [(fd, message[0]) for fd in message[1]]
@@ -164,7 +178,7 @@ def _resume_local(
 ) -> None:
     row = read_service(bytes.fromhex(encoded_row))
     addresses = decode_addresses(fields)
-    if (end := worker.ends.get(cookie)) is not None:
+    if (end := worker.ends.get(cookie)) is not None and end.program in worker.programs:
         theirs = socket.socket(fileno=fd)
         full_queue.QueuedConnect(worker, row, addresses, end, theirs, SocketFinder(*finder), lambda row, code: None)
         return

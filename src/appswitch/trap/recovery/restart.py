@@ -10,6 +10,7 @@ from itertools import chain
 from appswitch.table.connections.ends import TCP
 from appswitch.trap.answering import new_descriptors
 from appswitch.trap.calls import landlock
+from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import WorkerExtension
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
@@ -57,12 +58,36 @@ class Recovery:
         for connect in list(worker.background.values()):
             events.guard(connect.prepare_for_restart)
         events.send_answers()
-        events.guard(handover.save, worker, self._supervisor, self._arrivals, self._published, self._extensions)
+        self.save_connections()
         events.guard(self._call_state.save)
 
+    def save_connections(self) -> None:
+        """Pass on the connections that have not been delivered."""
+        worker = self._worker
+        worker.events.guard(handover.save, worker, self._supervisor, self._arrivals, self._published, self._extensions)
+
+    def save_without_successor(self) -> None:
+        """Like `save_connections`, when the ports of the host are closing, and nobody will route their clients."""
+        worker = self._worker
+        worker.events.guard(self._arrivals.take_all, worker)
+        worker.events.guard(self._published.take_all, worker)
+        for extension in self._extensions:
+            worker.events.guard(extension.stop_routing)
+        self.save_connections()
+
     def keep(self, number: int, key: str, fds: list[int]) -> None:
-        """Take ownership of stored descriptors, which the supervisor sends ahead of their program or listener."""
-        self._stored.setdefault(number, {})[key] = fds
+        """Take ownership of stored descriptors, which the supervisor sends ahead of their program or listener.
+
+        Those of no program are undelivered connections, and follow the programs.
+        """
+        if number == NOBODY:
+            self._resume(handover.take(self._supervisor, {key: fds}))
+        else:
+            self._stored.setdefault(number, {})[key] = fds
+
+    def _resume(self, undelivered: list[tuple[int, bytes]]) -> None:
+        for fd, data in undelivered:
+            self._worker.events.guard(handover.resume, self._worker, self._arrivals, self._extensions, fd, data)
 
     def discard(self, number: int) -> None:
         """Close a program's stored descriptors, such as those of a listener that it has not lived to adopt."""
@@ -97,8 +122,7 @@ class Recovery:
         self._recover_listeners(program, stored)
         worker.retag(program, program.identity.tags)  # the previous worker may have missed new tags
         events.guard(pending_connects.recover, worker, program, self._placeholders)
-        for fd, data in undelivered:
-            events.guard(handover.resume, worker, self._arrivals, self._extensions, fd, data)
+        self._resume(undelivered)
         new_descriptors.recover(worker, program)
         unanswered = worker.pending.left_over(worker.pending_installs.left_over_threads())
         open_calls.restart_when_blocked(events, unanswered)

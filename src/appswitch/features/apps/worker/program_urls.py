@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from appswitch.channel import messages
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.url_connects import UrlConnects
-from appswitch.features.apps.worker.url_delivery import UrlDelivery
+from appswitch.features.apps.worker.url_delivery import UrlDelivery, addresses_at
 from appswitch.features.apps.worker.waiting_clients import (
     HANGUP,
     MORE_DATA,
@@ -32,19 +32,22 @@ from appswitch.features.apps.worker.waiting_clients import (
     reading_limit,
     unread,
 )
+from appswitch.linux.sockets.view import view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6
-from appswitch.model.apps import opening_http, opening_tls
+from appswitch.model.apps import opening_http, opening_tls, url_names
 from appswitch.model.apps.opening_http import BadRequest, HttpError
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, Reach
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
+from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.recovery.handover import decode_addresses, encode_addresses
 from appswitch.trap.sockets import server_family
 from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 #: The maximum number of connections that are held for one program, once the worker is at its `reading_limit`. Those
@@ -72,6 +75,18 @@ class _Client:
     handle: int = 0  # of its watch in the event loop
     timer: int = 0
     stand_in: _StandIn | None = None
+
+
+def _host_of(data: bytes) -> str | None:
+    """Return the host that a request names, "" if it names none, or None if more data is needed."""
+    try:
+        return opening_tls.host_of(data) if opening_tls.begins_hello(data) else opening_http.host_of(data)
+    except BadRequest:
+        return ""
+
+
+def _may_name_url(data: bytes) -> bool:
+    return (_host_of(data) or "").endswith(url_names.SUFFIX)
 
 
 class ProgramUrls(WorkerExtension):
@@ -120,12 +135,28 @@ class ProgramUrls(WorkerExtension):
     def save(self) -> Iterator[tuple[int, int, list[Any]]]:
         for client in self._held:
             number = client.program.number
-            yield number, client.sock.fileno(), [number, encode_addresses(client.addresses)]
+            yield number, client.sock.fileno(), [number, encode_addresses(client.addresses), *self._own_server(client)]
+
+    def _own_server(self, client: _Client) -> list[Any]:
+        """Return a listener of the client's own localhost with the addresses for it, in case its program exits."""
+        if (own := self._delivery.own_route(client.program, client.addresses)) is None:
+            return []
+        rows = [row for row in own.instances if not row.remote]
+        return [encode_service(rows[0]).hex(), encode_addresses(addresses_at(own, client.addresses))] if rows else []
+
+    def stop_routing(self) -> None:
+        for client in list(self._held):
+            self._peek(client, HANGUP)
 
     def resume(self, fd: int, details: list[Any]) -> bool:
-        if not details or (program := self._worker.programs.get(details[0])) is None:
-            return False
-        self._hold(program, fd, decode_addresses(details[1]), has_waited=True)
+        match details:
+            case [int(number), addresses, *_] if program := self._worker.programs.get(number):
+                self._hold(program, fd, decode_addresses(addresses), has_waited=True)
+            case [int(), _, row, addresses] if not _may_name_url(unread(view(fd)) or b""):
+                full_queue.put(self._worker, read_service(bytes.fromhex(row)), fd, decode_addresses(addresses))
+                os.close(fd)
+            case _:
+                return False
         return True
 
     def detach(self, program: TrappedProgram) -> None:
@@ -167,12 +198,8 @@ class ProgramUrls(WorkerExtension):
         data = unread(client.sock)
         host = None
         if data:
-            is_tls = opening_tls.begins_hello(data)
-            client.is_web = is_tls or opening_http.begins_request(data)
-            try:
-                host = opening_tls.host_of(data) if is_tls else opening_http.host_of(data)
-            except BadRequest:
-                host = ""
+            client.is_web = opening_tls.begins_hello(data) or opening_http.begins_request(data)
+            host = _host_of(data)
             if host and self._to_url(client, host, data):
                 return True
         if host is not None or data == b"" or events & HANGUP:

@@ -50,8 +50,7 @@ class UrlDelivery:
             ordered = worker.balancer.order(reach, program) if len(reach.instances) > 1 else reach.instances
             if not (rows := [row for row in ordered if not row.remote and row.cookie not in tried]):
                 break
-            if reach.destination != addresses.server:
-                addresses = addresses._replace(client=reach.source, server=reach.destination)
+            addresses = addresses_at(reach, addresses)
             if row := self._offer(program, reach, rows, sock, dict.fromkeys(rows, addresses).__getitem__, rule):
                 return row
             tried.update(row.cookie for row in rows)
@@ -120,6 +119,11 @@ class UrlDelivery:
     def _record(self, program: TrappedProgram, addresses: ConnectionAddresses, decision: Deny | Refuse) -> None:
         to = addresses.server, addresses.server_port
         self._worker.flows.rejected(program.identity, decision, to, flow_of(self._worker, program, *to))
+
+
+def addresses_at(own: Reach, dialed: ConnectionAddresses) -> ConnectionAddresses:
+    """Return a connection's addresses at the program's own localhost, which may be of the other family."""
+    return dialed if own.destination == dialed.server else dialed._replace(client=own.source, server=own.destination)
 
 
 def _addresses_for(program: TrappedProgram, dialed: ConnectionAddresses, row: Service) -> ConnectionAddresses:

@@ -160,6 +160,13 @@ class Child:
         if self.alive:
             signal.pidfd_send_signal(self.pidfd, self.death_signal)
 
+    def end_input(self) -> None:
+        """Like `hang_up`, but the child can still send its last messages."""
+        self._queue.clear()
+        self.exit_expected = True
+        if self.channel is not None:
+            self.channel.shutdown(socket.SHUT_WR)
+
     def hang_up(self) -> list[int]:
         """Shut the channel down, which makes the child exit. Return the descriptors to close."""
         self._queue.clear()

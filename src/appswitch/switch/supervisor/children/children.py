@@ -110,7 +110,9 @@ class Children:
         """Close a child's channel, which makes it exit, and cancel any pending restart."""
         if child in self._restart_timers:
             self._restart_timers[child].cancel()
-        if child.alive:
+        if child.alive and child.role.startswith("worker"):  # it still hands over the connections that it holds
+            child.end_input()
+        elif child.alive:
             self._disconnect(child)
 
     def _disconnect(self, child: Child) -> None:

@@ -71,6 +71,7 @@ from appswitch.switch.supervisor.workers.worker_fds import WorkerFds
 from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
 from appswitch.table import changes
 from appswitch.table.store import Table
+from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import ProgramFeature
 from appswitch.trap.options import ALWAYS, KERNEL, PTRACE, SECCOMP, ProgramOptions
 
@@ -536,6 +537,7 @@ class Programs:
         self.worker_fds.send_to(index, child)
         for entry in self._registry.programs_of(index):
             self._attach_to_worker(entry, again=True)
+        self.worker_fds.send_to(index, child, NOBODY)
 
     def on_stall(self, child: Child, number: int, cause: str) -> None:
         """Move a program (0 if unknown) that has stalled its worker to a dedicated worker, with its siblings."""
@@ -582,7 +584,9 @@ class Programs:
             case messages.Forget(key) if child.channel is not None:
                 # If the worker has died, its replacement finds the item, and waits for it to be closed.
                 self.worker_fds.forget(self._workers.index(child), key, child)
-            case messages.Keep(fds=fds) | messages.Alarm(fds):
+            case messages.Keep(key, fds):
+                self.worker_fds.store_without_program(key, fds)
+            case messages.Alarm(fds):
                 self._loop.close_later(fds)
             case _:
                 for extension in self.extensions:

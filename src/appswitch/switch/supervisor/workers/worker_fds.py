@@ -1,6 +1,8 @@
 """Holds the descriptors that each worker stores for its replacement, such as its programs' listeners.
 
 A worker is a process that answers programs' system calls. `worker` is its index, and `number` identifies a program.
+
+A program's descriptors are closed when it exits, except for connections that have not reached their server yet.
 """
 
 from collections import defaultdict
@@ -12,6 +14,8 @@ from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.programs.descriptors import close_all
+from appswitch.trap.events import NOBODY
+from appswitch.trap.recovery import handover
 
 
 class WorkerFds:
@@ -20,6 +24,7 @@ class WorkerFds:
     def __init__(self, context: SupervisorContext) -> None:
         self._loop, self._forks = context.loop, context.forks
         self._keeper, self._children = context.keeper, context.children
+        self._first_worker = context.roles.workers[0]
         #: Maps a worker and a key to the program's number and the descriptors.
         self._items: defaultdict[int, dict[str, tuple[int, list[int]]]] = defaultdict(dict)
 
@@ -58,17 +63,26 @@ class WorkerFds:
         return items
 
     def forget_program(self, worker: int, number: int) -> None:
-        for fds in self._take(worker, number).values():
+        for key, fds in self._take(worker, number).items():
+            self.store_without_program(key, fds)
+
+    def store_without_program(self, key: str, fds: list[int]) -> None:
+        """Give undelivered connections to the first worker, which always runs, and close any other descriptors."""
+        if not (fds and key.startswith(handover.KEY_PREFIX)):
             self._loop.close_later(fds)
+            return
+        key += "-left"  # a worker may be about to forget the old key
+        self.store(0, key, NOBODY, fds)
+        self._children.send(self._first_worker, messages.Keep(key, fds, NOBODY))
 
     def move(self, number: int, worker: int, to_worker: int) -> None:
         for key, fds in self._take(worker, number).items():
             self._put(to_worker, key, number, fds)
 
     def send_to(self, worker: int, child: Child, only: int | None = None) -> None:
-        """Send a new worker its predecessor's items: all of them, or `only` those of one program."""
+        """Send a new worker its predecessor's items: those of all programs, or `only` of one or of NOBODY."""
         for key, (number, fds) in self._items[worker].items():
-            if only in (None, number):
+            if number == only or (only is None and number != NOBODY):
                 self._children.send(child, messages.Keep(key, fds, number), number)
 
     def _put(self, worker: int, key: str, number: int, fds: list[int]) -> None:
