@@ -70,9 +70,11 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     Landlock domains         trap/calls/landlock.py
     ports of hostnames       trap/addresses/hostname_ports.py
     holds of host ports      linux/sockets/handshake_hold.py
+    holds of clients' FINs   linux/sockets/end_hold.py
     counts of listeners      trap/listeners/user_counts.py
     links of deferring ports trap/listeners/listener_options.py
     deferred connections     trap/recovery/handover.py
+    clients without a route  features/apps/worker/localhost_routing.py, features/apps/worker/program_urls.py
     marks of singletons      peer/singleton_mark.py
     links to gates           features/kernel/worker/gate_links.py
     BPF maps                 features/kernel/layout.py

@@ -52,6 +52,10 @@ CAPABILITIES = (
 STATE = 12
 #: Without these in the reply to `register`, its `run` would leave a program's own Landlock rules unenforced.
 REGISTRATION_FLAGS = {"traps_landlock": True, "traps_rulesets": True}
+#: Its supervisor opens ports of localhost without `end_hold`, so a worker adds that to those that it gets.
+HOLDS_ENDS = False
+#: Its workers save a client of such a port without details.
+SAVED_CLIENT_DETAILS: list[object] = []
 
 
 def number_of_version(version: object) -> int:

@@ -21,7 +21,7 @@ from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE
 from appswitch.features.apps.state import StateDir
 from appswitch.features.forward.job import Job, PortForward
 from appswitch.features.forward.listeners import listen_privately
-from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets import end_hold, sock_diag
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.switch.api import documents
@@ -297,6 +297,7 @@ class Network:
                 listener.listen()
             else:
                 listen_privately(listener, LOOPBACK, 0)
+                end_hold.hold(listener.fileno())
                 spec = spec._replace(argv=[*_WITH_NETLINK, *spec.argv], stdout=netlink.fileno())
             process = self._spawn(spec._replace(stdin=listener.fileno()))
             wait_until_ready(self._manager.run_dir, process, "start", has_check=False, timeout=_READY_TIMEOUT)

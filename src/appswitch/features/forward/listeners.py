@@ -91,6 +91,8 @@ class ForwarderPorts:
         self._backend = backend
         self._warn = warn
         self._next_warning = 0.0
+        #: The number of clients whose data was dropped because their user was unknown.
+        self._unknown = 0
         self._users = sorted({os.geteuid(), *job.other_users})
         self._acceptors: list[Acceptor] = []
         groups: Sequence[Sequence[int]] = job.listeners or [_open_as_program(forward) for forward in job.forwards]
@@ -128,7 +130,7 @@ class ForwarderPorts:
             prepare(client)
         else:
             client.setblocking(False)
-            owner = self._owners.find((pack(peer[0]), peer[1]), server)
+            owner = self._owners.find(fd, (pack(peer[0]), peer[1]), server)
             if owner not in self._users:
                 self._refuse(client, server[1], owner)
                 return
@@ -137,11 +139,13 @@ class ForwarderPorts:
             self._accept_if_possible()
 
     def _refuse(self, client: _socket.socket, port: int, owner: int | None) -> None:
-        is_notable = owner is not None or tcp_queues.unread(client)  # a check for an open port loses nothing
+        is_lost = owner is None and tcp_queues.unread(client) > 0  # a check for an open port loses nothing
         reset(client)
-        if is_notable and self._loop.now() >= self._next_warning:
+        self._unknown += is_lost
+        if (is_lost or owner is not None) and self._loop.now() >= self._next_warning:
             self._next_warning = self._loop.now() + _WARNING_INTERVAL
-            who = "that had closed before its user could be checked" if owner is None else f"of user {owner}"
+            unknown = f"that had closed before its user could be checked ({self._unknown} so far)"
+            who = unknown if is_lost else f"of user {owner}"
             users = " and ".join(f"user {uid}" for uid in self._users)
             self._warn(
                 f"localhost:{port} serves only {users}, so it has refused a client {who}: to admit every user of "

@@ -280,6 +280,12 @@ def tcp_owner(
     return _number(body, _UID) if _shows_uid(body) else (closed or {}).get(_number(body, _COOKIE))
 
 
+def has_only_fin_left(local: tuple[bytes, int], peer: tuple[bytes, int], netlink: socket.socket) -> bool:
+    """Return whether the socket with these endpoints has ended its stream, and all but its FIN is acknowledged."""
+    body = _receiver(local, peer, netlink=netlink)
+    return bool(body) and 1 << body[1] == _FIN_WAIT1 and _number(body, _UNSENT) == 1
+
+
 def closing_tcp_owners(netlink: socket.socket) -> list[tuple[int, int]]:
     """Return the cookie and the uid of each socket whose FIN is not acknowledged yet, if the uid is known."""
     bodies = _inet_sockets(netlink, socket.IPPROTO_TCP, _FIN_WAIT1)

@@ -108,6 +108,7 @@ DESCRIPTIONS = {
     "udp_dropped": "datagrams dropped: a queue of the switch was full",
     "udp_batched": "packets sent to other hosts in batches",
     "core_datagrams": "datagrams to and from other hosts that the compiled core forwarded",
+    "unknown_user_dropped": "messages to localhost dropped: their sender had gone before its user was checked",
 }
 INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
 _FILE_SIZE = 4096

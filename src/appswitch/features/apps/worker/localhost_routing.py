@@ -16,18 +16,22 @@ A `row` describes a listener.
 A silent client may wait for its server's greeting, or be a browser's spare connection that will name any host later. So
 the focused server first gets a *stand-in* connection, which the client is spliced to if the server speaks.
 
+A client's FIN is held off until its user is known, or is not needed (`peer/client_users.py`).
+
 The program sees a loopback client of its listener's family.
 """
 
 import _socket
+import logging
 import os
 import select
+import time
 from collections.abc import Collection, Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
+from appswitch import previous_release
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.features.apps.worker import focus_mark, single_requests
@@ -46,8 +50,9 @@ from appswitch.features.apps.worker.waiting_clients import (
     unread,
 )
 from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets import end_hold, sock_diag
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.apps import opening, opening_http, opening_tls
@@ -56,14 +61,22 @@ from appswitch.model.apps.page_requests import Page, read_head
 from appswitch.model.apps.page_routing import PageRoute
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import Service
-from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import has_failed, loopback_pair, reset_on_close, socket_of
+from appswitch.peer.client_users import ClientUsers, Endpoint
+from appswitch.peer.handoff import ConnectionAddresses, poll_now
+from appswitch.peer.tcp import has_unread_data, is_reset_and_empty, loopback_pair, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
+from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
+
+log = logging.getLogger("appswitch.worker")
+
+#: The first of a saved client's details. Its address, its port and its user follow.
+_SAVED = "opened"
 
 
 @dataclass(slots=True, eq=False)
@@ -71,6 +84,7 @@ class _Client:
     sock: _socket.socket
     address: bytes
     port: int
+    host_address: bytes
     host_port: int
     host: str = ""  # stays empty unless HTTP or TLS names one
     page: Page | None = None  # only for an HTTP request to plain `localhost`
@@ -79,10 +93,22 @@ class _Client:
     is_tls: bool = False
     wants_body: bool = True
     uid: int | None = None
+    is_unknown: bool = False  # the kernel could not tell its user
+    is_end_held: bool = True
+    #: The listener at whose full queue it waits.
+    awaited: Service | None = None
     handle: int = 0  # of its watch in the event loop
     timer: int = 0
     pause_timer: int = 0
     stand_in: _StandIn | None = None
+
+    @property
+    def endpoints(self) -> tuple[Endpoint, Endpoint]:
+        return (self.address, self.port), (self.host_address, self.host_port)
+
+    def addresses_at(self, row: Service) -> ConnectionAddresses:
+        peer, local = opening.visible_addresses(row, self.address)
+        return ConnectionAddresses(INGRESS, peer, self.port, local, row.port)
 
 
 class _StandIn(NamedTuple):
@@ -111,6 +137,8 @@ class OpenedPorts(WorkerExtension):
         self._queued: _Stage = {}
         self._refused = RefusedClients(worker.events)
         self._targets = OpenedTargets(worker.table)
+        self._client_users = ClientUsers(sock_diag.open_socket())
+        self._log_limiter = LogLimiter()
         self._page_reports = PageReports(worker, supervisor)
         #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
         self._speaks_first = BoundedDict[int, bool](MAX_LEARNED, evict_all=True)
@@ -130,7 +158,9 @@ class OpenedPorts(WorkerExtension):
 
     def _add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
         """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
-        acceptor = Acceptor(self._events, fd, lambda new, _: self._admit(new), self._worker.handle_fd_shortage)
+        if not previous_release.HOLDS_ENDS:
+            end_hold.hold(fd)
+        acceptor = Acceptor(self._events, fd, partial(self._on_accept, fd), self._worker.handle_fd_shortage)
         earlier_programs = self._close_port(endpoint) if endpoint in self._ports else set()
         self._ports[endpoint] = acceptor, earlier_programs | {number}
         acceptor.start()
@@ -143,9 +173,9 @@ class OpenedPorts(WorkerExtension):
             if not programs:
                 self._close_port(endpoint)
 
-    def _program_at(self, host_port: int) -> int | None:
-        """Return any program of this worker that has opened the port."""
-        return next((min(programs) for at, (_, programs) in self._ports.items() if at.host_port == host_port), None)
+    def _program_at(self, host_port: int) -> int:
+        """Return any program of this worker that has opened the port, or NOBODY."""
+        return next((min(programs) for at, (_, programs) in self._ports.items() if at.host_port == host_port), NOBODY)
 
     def _close_port(self, endpoint: PublishedSocket) -> set[int]:
         """Close a port, and return the programs that had opened it."""
@@ -154,29 +184,49 @@ class OpenedPorts(WorkerExtension):
         os.close(acceptor.fd)
         return programs
 
-    def _admit(self, fd: int) -> None:
+    def _on_accept(self, listener: int, fd: int, peer: Any) -> None:
+        if poll_now(fd) & select.POLLRDHUP and poll_now(listener):  # those behind it may have closed too
+            self._client_users.remember_closing()
+        self._admit(fd, pack(peer[0]), peer[1])
+
+    def _admit(self, fd: int, address: bytes, port: int, uid: int | None = None) -> None:
         """Take ownership of a connection from which nothing has been read."""
         sock = socket_of(fd)
-        try:
-            address, port = view(fd).getpeername()[:2]  # `sock` would truncate an IPv6 address
-        except OSError:  # the client has reset it
-            sock.close()
-            return
-        client = _Client(sock, pack(address), port, view(fd).getsockname()[1])
+        host, host_port = view(fd).getsockname()[:2]  # `sock` would truncate an IPv6 address
+        client = _Client(sock, address, port, pack(host), host_port, uid=uid)
         if not self._peek(client, events=0):
+            self._user(client)  # it may close at any time now
+            self._release_end(client)
             self._start_reading(client)
             client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), MORE_DATA)
             client.pause_timer = self._events.call_later(SILENCE, lambda: self._on_pause(client))
 
     def save(self) -> Iterator[tuple[int, int, list[Any]]]:
         for client in (*self._queued, *self._reading):
-            if (program := self._program_at(client.host_port)) is not None:
-                yield program, client.sock.fileno(), []
+            details = [_SAVED, client.address.hex(), client.port, client.uid]
+            yield self._program_at(client.host_port), client.sock.fileno(), details
+
+    def stop_routing(self) -> None:
+        for client in list(self._reading):
+            if unread(client.sock):
+                self._peek(client, HANGUP)
+        for client in list(self._queued):
+            assert client.awaited is not None
+            full_queue.put(self._worker, client.awaited, client.sock.fileno(), client.addresses_at(client.awaited))
+            self._close(client)
 
     def resume(self, fd: int, details: list[Any]) -> bool:
-        if details:
-            return False
-        self._admit(fd)
+        match details:
+            case [kind, address, port, uid] if kind == _SAVED:
+                self._admit(fd, bytes.fromhex(address), port, uid)
+            case previous_release.SAVED_CLIENT_DETAILS:
+                try:
+                    address, port = view(fd).getpeername()[:2]
+                except OSError:  # the client has reset it
+                    return False
+                self._admit(fd, pack(address), port)
+            case _:
+                return False
         return True
 
     # stages -----------------------------------------------------------------------------------------
@@ -263,12 +313,16 @@ class OpenedPorts(WorkerExtension):
     # other protocols --------------------------------------------------------------------------------
 
     def _user(self, client: _Client) -> int | None:
-        """Return the owner of the client's own socket, or None if that is closed or is not on this host."""
+        """Return the owner of the client's own socket, or None if the kernel has forgotten it, or it is not here."""
         if client.uid is None:
-            with suppress(OSError):
-                server = pack(view(client.sock.fileno()).getsockname()[0]), client.host_port
-                client.uid = sock_diag.tcp_owner((client.address, client.port), server)
+            client.uid = self._client_users.user(client.sock.fileno(), *client.endpoints)
+            client.is_unknown = client.uid is None
         return client.uid
+
+    def _release_end(self, client: _Client) -> None:
+        if client.is_end_held:
+            client.is_end_held = False
+            self._client_users.release(client.sock.fileno(), *client.endpoints)
 
     def _focused(self, client: _Client) -> OpenedService | None:
         return self._targets.focused(client.host_port, self._user(client))
@@ -397,6 +451,7 @@ class OpenedPorts(WorkerExtension):
             self._route_to(client, service)
 
     def _route_to(self, client: _Client, service: OpenedService) -> None:
+        self._release_end(client)
         rows = self._targets.listeners(service)
         allowed = self._worker.flows.admit_outsider(client.address, rows)
         if rows and not allowed:
@@ -412,7 +467,7 @@ class OpenedPorts(WorkerExtension):
             ports = (target.opening.port for target in service.targets)
             self._refuse_routed(client, opening_http.not_listening(service.name, ports))
         elif client in self._queued or self._worker.backlog_waiters.has_room(full[0].cookie):
-            self._queued[client] = None
+            self._queued[client], client.awaited = None, full[0]
             self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
         else:
             self._worker.counters.add("backlog_full")
@@ -438,23 +493,18 @@ class OpenedPorts(WorkerExtension):
 
     def _deliver(self, client: _Client, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
         """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
-
-        def addresses_for(row: Service) -> ConnectionAddresses:
-            peer, local = opening.visible_addresses(row, client.address)
-            return ConnectionAddresses(INGRESS, peer, client.port, local, row.port)
-
         balancer = self._worker.balancer
         reset_on_close(sock)  # accept() undoes this
         while ordered := balancer.order_for(opening.best_listeners(rows, client.address), client.address):
             balancer.count(ordered)
-            full = deliver(self._worker, sock, client.address, ordered, addresses_for)
+            full = deliver(self._worker, sock, client.address, ordered, client.addresses_at)
             if full is None or full:  # otherwise all of these have closed, so try the next best
                 return full
             rows = [row for row in rows if row not in ordered]
         return []
 
     def _retry(self, client: _Client) -> None:
-        if has_failed(client.sock):
+        if is_reset_and_empty(client.sock):
             self._close(client)
         else:
             self._route(client)
@@ -472,7 +522,19 @@ class OpenedPorts(WorkerExtension):
 
     def _refuse(self, client: _Client, error: HttpError) -> None:
         self._leave(client)
+        self._release_end(client)
         self._worker.counters.add("exposed_refused")
+        if client.is_unknown and has_unread_data(client.sock):
+            self._report_unknown_user(client.host_port)
         is_alert = client.is_tls and client.host
         response = opening_tls.alert(error.status) if is_alert else error.encode(with_body=client.wants_body)
         self._refused.add(client.sock, response)
+
+    def _report_unknown_user(self, host_port: int) -> None:
+        self._worker.counters.add("unknown_user_dropped")
+        if self._log_limiter.should_log(None, host_port, time.monotonic()):
+            log.warning(
+                "a message to localhost:%d was dropped, because its sender had gone before its user could be checked: "
+                "let it wait for the server to close, or publish the port with --expose",
+                host_port,
+            )
