@@ -139,8 +139,8 @@ def test_the_user_of_a_client_that_closed_in_the_queue_is_remembered_and_never_g
                 client = server[0], sock.getsockname()[1]
                 sock.send(b"x")
             wait_until(lambda: sock_diag.tcp_owner(client, server) is None, lambda: "the kernel to forget the user")
-            with listener.accept()[0]:
-                owner = owners.find(client, server)
+            with listener.accept()[0] as accepted:
+                owner = owners.find(accepted.fileno(), client, server)
             assert owner in (None, ORDINARY.uid)
             return owner
 
