@@ -54,7 +54,7 @@ def test_a_list_that_cannot_be_written_is_an_error(switch: Switch) -> None:
 @one_mode
 def test_text_that_the_locale_cannot_encode_is_still_printed(switch: Switch) -> None:
     switch.run(["sh", "-c", "echo on; exec sleep 60", "né"]).wait_output("on")
-    listed = shell(switch, "export LC_ALL=C PYTHONUTF8=0 PYTHONCOERCECLOCALE=0; appswitch ps")
+    listed = shell(switch, "export LC_ALL=C APPSWITCH_DEBUG_PYTHON=1 PYTHONUTF8=0 PYTHONCOERCECLOCALE=0; appswitch ps")
     assert (listed.returncode, listed.errors()) == (0, "")
     assert r"exec sleep 60' 'n\xe9'" in listed.output()
 

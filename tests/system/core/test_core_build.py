@@ -66,7 +66,7 @@ def test_an_old_damaged_or_missing_core_is_reported(tmp_path):
     built = tmp_path / "src/appswitch/trap" / build_core.FILE_NAME
 
     def said(*words, **env):
-        env = os.environ | {"PYTHONPATH": str(tmp_path / "src")} | env
+        env = os.environ | {"PYTHONPATH": str(tmp_path / "src"), "APPSWITCH_DEBUG_PYTHON": "1"} | env
         return subprocess.check_output(words, env=env, stderr=subprocess.STDOUT, text=True)
 
     version = Path(sys.executable).with_name("appswitch"), "version", "-o", "json"

@@ -53,7 +53,7 @@ def test_a_version_that_does_not_work_leaves_the_switch_as_it_is(switch: Switch,
         before = roles(switch)
         for name, changes, reason in (
             ("import", {"../router/router": "import nothing_of_that_name"}, "version 98 does not work here"),
-            ("format", {"../formats": "STATE += 1"}, "cannot be taken over by version 98"),
+            ("format", {"../formats": "READABLE_STATES = (STATE + 1,)"}, "cannot be taken over by version 98"),
             ("start", {"daemon": "def succeed(memory):\n    raise SystemExit(3)"}, "its keeper did not start"),
             ("state", {"registry": "Registry.resume = None"}, "it cannot read the running switch's state"),
         ):
