@@ -24,6 +24,7 @@ busybox-static  busybox
 golang-go       go
 bind9-dnsutils  dig
 dnsmasq-base    dnsmasq
+dbus-daemon     dbus-daemon
 nodejs          node
 npm             npm
 curl            curl

@@ -34,9 +34,11 @@ static inline int deny_tcp_connect(uint64_t mark)
     return close(ruleset);
 }
 
-/* Returns the filter's listener. */
+/* Returns the filter's listener. One more instruction follows the code. Its operand has further flags, which the switch
+ * has chosen (linux/syscalls/seccomp.py). It is zero under a switch that sends none. */
 static inline int install_filter(struct sock_filter *code, size_t length, uint64_t mark)
 {
     struct sock_fprog program = {(unsigned short)length, code};
-    return marked_call(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SECCOMP_FILTER_FLAG_NEW_LISTENER, (long)&program, mark);
+    long flags = (long)(SECCOMP_FILTER_FLAG_NEW_LISTENER | code[length].k);
+    return marked_call(SYS_seccomp, SECCOMP_SET_MODE_FILTER, flags, (long)&program, mark);
 }

@@ -30,12 +30,13 @@
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
         X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
         X(landlock_domains) X(diag) X(is_in_host_network) X(hostname_ports) \
-        X(handler_watch) X(known_callers) X(failover_clients) \
+        X(handler_watch) X(known_callers) X(failover_clients) X(waits_killably) \
     CLASS(FailoverClients) X(_placeholder_until) X(_reads_error) X(direct_until) X(observed) \
     CLASS(HostnamePorts) X(addresses) X(vip) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
-    CLASS(SeccompGenerator) X(fd) \
+    CLASS(SeccompGenerator) X(fd) X(records) \
+    CLASS(CallRecords) X(position_of) X(positions) X(words) \
     CLASS(Epolls) X(_censuses) X(_created) X(_creators) X(_known) X(_large) X(_round) X(_scan_skips) X(is_alone) \
         X(allows_skips) X(may_probe) X(move) X(records) X(refresh) X(remember) X(should_skip) X(slow_paths) \
     CLASS(EpollRecords) X(by_inode) X(is_enabled) X(limit) X(renew) \
@@ -76,7 +77,7 @@
         X(waiting) X(windows) X(defer_seconds) X(untrapped) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
-    CLASS(PendingCalls) X(_free) X(_slots) X(by_thread) \
+    CLASS(PendingCalls) X(_free) X(_slots) X(by_thread) X(is_watched) X(newly_parked) X(watch) \
     CREATED(WaitingCall) X(_clean_ups) X(_pending) X(_slot) X(_timer) X(call) X(cancelled) X(done) X(program) \
     CLASS(ConnectionAddresses) AT(ConnectionAddresses, kind, 0) AT(ConnectionAddresses, client, 1) AT(ConnectionAddresses, client_port, 2) AT(ConnectionAddresses, server, 3) \
         AT(ConnectionAddresses, server_port, 4) \

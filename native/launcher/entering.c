@@ -82,6 +82,6 @@ void confine(struct launch *launch)
     static struct sock_filter code[BPF_MAXINSNS];
     struct bytes filter = launch->recipe.filter;
     memcpy(code, filter.data, filter.size);
-    if (!apply_landlock() || (launch->fds[LISTENER] = install_filter(code, filter.size / sizeof *code, 0)) < 0)
+    if (!apply_landlock() || (launch->fds[LISTENER] = install_filter(code, filter.size / sizeof *code - 1, 0)) < 0)
         fail(FAILED, "the program cannot be confined (%s): set APPSWITCH_WITHOUT=launcher", strerror(errno));
 }

@@ -58,6 +58,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     ends of connections      table/connections/ends.py
     their index              table/connections/end_index.py
     their socket options     table/connections/option_sets.py
+    records of calls         trap/generators/call_records.py
     a worker's open calls    trap/recovery/pending_installs.py
     connects held by faults  trap/recovery/call_state.py, features/kernel/worker/programs.py
     round-robin positions    trap/decisions.py

@@ -56,6 +56,8 @@ REGISTRATION_FLAGS = {"traps_landlock": True, "traps_rulesets": True}
 HOLDS_ENDS = False
 #: Its workers save a client of such a port without details.
 SAVED_CLIENT_DETAILS: list[object] = []
+#: Its workers cannot serve a filter with WAIT_KILLABLE_RECV. `trap/recovery/open_calls.py` serves its programs.
+WAIT_FLAGS = 0
 
 
 def number_of_version(version: object) -> int:

@@ -19,6 +19,7 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 #: The Debian package of each program.
 PACKAGES = {
+    "dbus-daemon": "dbus-daemon",
     "nginx": "nginx-light",
     "redis-server": "redis-server",
     "redis-cli": "redis-tools",

@@ -163,6 +163,7 @@ class Switch:
             "HOME": str(self.work),
             "LANG": "C.UTF-8",
             "APPSWITCH_RUN_DIR": str(self.run_dir),
+            "DBUS_SYSTEM_BUS_ADDRESS": "unix:path=/nonexistent",  # workers must not reach the machine's logind
         } | self._extra_env
         if workers := os.environ.get("APPSWITCH_WORKERS"):
             found.setdefault("APPSWITCH_WORKERS", workers)

@@ -15,8 +15,12 @@ static int control(const struct call *call, unsigned long request, const void *a
 
 bool call_receive(struct call *call)
 {
-    memset(&call->raw, 0, sizeof call->raw);
-    return control(call, SECCOMP_IOCTL_NOTIF_RECV, &call->raw) == 0;
+    struct call_record *record = first_record(call);
+    memset(record, 0, sizeof *record);
+    if (control(call, SECCOMP_IOCTL_NOTIF_RECV, &record->raw))
+        return false;
+    call->raw = record->raw;
+    return true;
 }
 
 bool call_is_pending(const struct call *call)
@@ -42,6 +46,7 @@ static int add_descriptor(const struct call *call, uint32_t flags, int ours, int
         .newfd = (uint32_t)number,
         .newfd_flags = cloexec ? O_CLOEXEC : 0,
     };
+    record_woken(call);
     return control(call, SECCOMP_IOCTL_NOTIF_ADDFD, &addition);
 }
 

@@ -13,6 +13,15 @@ struct call {
 #define ARGUMENT(call, index) ((call)->raw.data.args[index])
 #define INT_ARGUMENT(call, index) ((int)ARGUMENT(call, index))
 
+/* records.c: records calls for the next worker. */
+struct call_record {
+    struct seccomp_notif raw;
+    uint64_t is_woken;
+};
+struct call_record *first_record(const struct call *);
+void record_waiting(const struct call *);
+void record_woken(const struct call *);
+
 /* notify.c: receives and answers trapped calls. Each function returns false, or an errno, on failure. */
 bool call_receive(struct call *);
 bool call_is_pending(const struct call *);

@@ -21,6 +21,7 @@ bool can_park(const struct call *call)
 /* Park a call as Python does. Check can_park() first. The clean-ups run only if Python ends the wait. */
 Object call_park(const struct call *call, Object clean_ups)
 {
+    record_waiting(call);
     Object waiter = instance_of(SUPPORT(WaitingCall)), slot = pop_last(FINAL(GET(core.pending, _free)));
     SET(waiter, program, call->program);
     SET(waiter, call, call_object(call));
@@ -32,6 +33,11 @@ Object call_park(const struct call *call, Object clean_ups)
     SET(waiter, cancelled, Py_False);
     core.pending_slots[as_int(slot)] = (uint64_t)GET_INT(call->program, number) << 32 | call->raw.pid;
     store(FINAL(GET(core.pending, by_thread)), caller_thread(call), waiter);
+    if (IS(call->program, waits_killably)) {
+        store(FINAL(GET(core.pending, newly_parked)), caller_thread(call), waiter);
+        if (!IS(core.pending, is_watched))
+            UPKEEP(core.pending, watch);
+    }
     return waiter;
 }
 

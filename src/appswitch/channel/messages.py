@@ -216,6 +216,7 @@ class AttachProgram(Message, op="attach_program"):
     proxy_password: str = ""  # not among the options, which are listed
     pid: int = 0  # its first process
     is_tracing_paused: bool = False  # as after `PauseTracing`
+    calls: Fd | None = None  # the records of its calls, if its filter may have WAIT_KILLABLE_RECV
 
 
 class AttachSignalTracer(Message, op="attach_signal_tracer"):

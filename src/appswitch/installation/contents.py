@@ -30,6 +30,8 @@ SWITCH_MODULES = (
     *RUN_MODULES,
     # The table. The C extension of lmdb imports a module of its package when it first opens one.
     "lmdb",
+    # The delay of the machine's sleep.
+    "jeepney",
     # The router.
     "_asyncio",
     "_cffi_backend",

@@ -109,7 +109,7 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         main = filter.build(
             raw_icmp=not plan.user, debuggers=plan.traps_debuggers, sandbox=plan.sandbox, io_uring=plan.io_uring
         )
-        listener = seccomp.install(prefix + main)
+        listener = seccomp.install(prefix + main, flags=plan.wait_flags)
     except seccomp.AlreadyFiltered:
         raise LaunchError(
             "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator "

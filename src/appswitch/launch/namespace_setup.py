@@ -74,6 +74,7 @@ class NamespacePlan(NamedTuple):
     interfaces: Sequence[Interface] = ()  # the engine's devices that have addresses, used only with `as_engine`
     multicast: bool = False  # IPv4 multicast and broadcast leave through the device
     traps_debuggers: bool = False  # the filter traps ptrace(), because the program may get a signal tracer
+    wait_flags: int = 0  # the filter's flags, as the switch has chosen them (`seccomp.wait_flags`)
     traps_epoll: bool = False  # the filter traps epoll_ctl()
     sandbox: bool = False  # the filter also keeps the program away from other processes
     allow_renames: bool = False  # its Landlock layers let files move between folders, and so forbid mounts

@@ -7,6 +7,7 @@ run` read that variable once at startup. Each wrapper checks `left_out` before i
 ENVIRONMENT = "APPSWITCH_WITHOUT"
 
 NOTIFY, ADDFD_SEND, SYNC_WAKE_UP = "seccomp-notify", "addfd-send", "sync-wake-up"
+WAIT_KILLABLE = "wait-killable"
 LANDLOCK, PASS_RIGHTS, PIDFD_THREAD = "landlock", "pass-rights", "pidfd-thread"
 USER_NAMESPACES, TUN, VETH, VNET, PTRACE = "user-namespaces", "tun", "veth", "vnet", "ptrace"
 UDP_OFFLOAD = "udp-offload"
@@ -126,7 +127,7 @@ FAST_PATHS = (
     LAUNCHER,
 )
 #: Features that can be disabled, but are reported separately or not at all.
-_UNREPORTED = frozenset({VETH, VNET, NFTABLES, SOCKET_GUARD, *FAST_PATHS})
+_UNREPORTED = frozenset({VETH, VNET, NFTABLES, SOCKET_GUARD, WAIT_KILLABLE, *FAST_PATHS})
 _left_out: frozenset[str] = frozenset()
 
 

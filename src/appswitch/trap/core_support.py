@@ -65,6 +65,7 @@ from appswitch.trap.answering.wake_ups import WakeUps
 from appswitch.trap.calls import accept, connect, dispatch, instances, wait_for
 from appswitch.trap.decisions import CachedDecision, Decisions, EgressPlan, ProgramBalancer, Rotation
 from appswitch.trap.events import Events
+from appswitch.trap.generators.call_records import CallRecords
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inspection import epolls
@@ -103,6 +104,7 @@ WaitingCall = waiting_calls.WaitingCall
 
 #: The classes that native/core/names.h lists, for `verify`.
 CLASSES = (
+    CallRecords,
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.SocketRecords, EndIndex,
     SocketRecord, Listeners, OptionSets, Interruptions, FailedCalls, ProgramHandlers, PendingInstalls, HostnamePorts,

@@ -88,6 +88,10 @@ class Events(Timers):
         epoll.add(self._epoll.fileno(), fd, events, handle)
         return handle
 
+    def change(self, fd: int, handle: int, events: int) -> None:
+        """Replace the events that a watch or a listener waits for."""
+        epoll.modify(self._epoll.fileno(), fd, events, handle)
+
     def on_readable(self, fd: int, callback: Callback) -> Callback:
         """Call `callback` whenever `fd` is readable. Returns the function that ends the watch."""
         handle = self.watch(fd, lambda _: callback())

@@ -55,6 +55,7 @@ from appswitch.trap.options import PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram, caller_key
 from appswitch.trap.recovery.restart import Recovery
 from appswitch.trap.signals.handler_search import HandlerSearch
+from appswitch.trap.signals.parked_calls import ParkedCallWatch
 from appswitch.trap.signals.signal_tracer_link import SignalTracerLink
 from appswitch.trap.slow_paths import SlowPaths
 from appswitch.trap.sockets import Listener
@@ -131,6 +132,8 @@ class WorkerLoop:
         self._monitor = HealthMonitor(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker, self._monitor.cancel_check, self._published.held)
         self._handler_search = HandlerSearch(self._worker, supervisor)
+        self._parked_calls = ParkedCallWatch(self._worker.pending, self._set_receiving)
+        self._is_receiving = True
         self._idle = IdleReport(self._worker, supervisor)
         self._recovery = Recovery(self._worker, supervisor, reactions.arrivals, self._published, self._extensions)
         #: The programs whose calls the main loop reads itself, by the descriptors of their generators.
@@ -302,6 +305,7 @@ class WorkerLoop:
             slow_paths,
         )
         self._worker.flows.reports.open(program.number, message.report)
+        program.waits_killably = message.calls is not None
         program.proxy_password = message.proxy_password
         if message.trace is not None:
             program.generator = TracingGenerator(program, self._worker, message.trace)
@@ -312,6 +316,14 @@ class WorkerLoop:
         self._idle.programs_changed()
         self._watch(program)
         self._supervisor.send(messages.Attached(program.number))
+        self._take_over_calls(program)
+
+    def _take_over_calls(self, program: TrappedProgram) -> None:
+        """Handle the calls that an earlier worker has received, as if their threads had repeated them."""
+        for _ in range(program.generator.take_over()):
+            program.failed_calls.forget_last_call()
+            self._trap(program)
+        program.failed_calls.forget_last_call()
 
     def _admit(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         for extension in self._extensions:
@@ -360,7 +372,7 @@ class WorkerLoop:
             uid = message.identity.uid
             budget = self._wait_budgets.setdefault(uid, WaitBudget(is_owner=uid == os.geteuid()))
             return PtraceGenerator(message.listener, self._events, budget)
-        return SeccompGenerator(message.listener)
+        return SeccompGenerator(message.listener, message.calls)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         """Start a program's health checks and the search for its signal handlers, and accept on its ports."""
@@ -404,6 +416,16 @@ class WorkerLoop:
             self._events.add_listener(fd)
         else:
             self._watches[program.number] = self._events.watch(fd, partial(self._on_generator, program))
+        if not self._is_receiving:
+            self._set_receiving(False)
+
+    def _set_receiving(self, is_receiving: bool) -> None:
+        """Start or stop receiving the calls that only an answer can end. Programs' exits are noticed either way."""
+        self._is_receiving = is_receiving
+        for program in self._worker.programs.values():
+            fd = program.generator.fd
+            if program.waits_killably and (fd in self._by_fd or program.number in self._watches):
+                self._events.change(fd, self._watches.get(program.number, fd), select.EPOLLIN if is_receiving else 0)
 
     def _on_generator(self, program: TrappedProgram, events: int) -> None:
         if events & select.EPOLLHUP:  # first, because a socket that has hung up is also readable

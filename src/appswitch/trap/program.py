@@ -258,6 +258,8 @@ class TrappedProgram:
         #: an earlier worker served the program, and there may be more.
         self.connection_ports: set[int] = set()
         self.is_recovered = False
+        #: Whether its filter may have WAIT_KILLABLE_RECV (`trap.signals.parked_calls`).
+        self.waits_killably = False
         #: The descriptor number and inode of the copies of listeners that its processes have got (`visible_listeners`).
         self.listener_copies = BoundedDict[tuple[int, int], None](_MAX_LISTENER_COPIES)
         #: The numbers of the programs in its network namespace, including its own. They share this set.

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from appswitch.linux import features
 from appswitch.linux.process import procfs
 from support.constants import environment_with
 from support.modes import MODES, Person
@@ -61,15 +62,19 @@ def await_verdict(switch: Switch, pid: int) -> None:
 
 
 @pytest.mark.extended
-def test_ruby_loses_no_request_to_its_children(shared: GeneratorSwitch) -> None:
-    (shared.work / "index.html").write_text("hello")
-    shared.run([need("busybox"), "httpd", "-f", "-p", "80"], name="web", ip="100.64.9.1")
-    shared.wait_service("web", 80)
-    script = [need("ruby"), shutil.copy(SOURCES / "spawning.rb", shared.work), "http://100.64.9.1/"]
+@pytest.mark.parametrize("without", ["", features.WAIT_KILLABLE])
+def test_ruby_loses_no_request_to_its_children(new_switch: Callable[..., Switch], without: str) -> None:
+    switch = new_switch(env={features.ENVIRONMENT: without})
+    switch.up()
+    (switch.work / "index.html").write_text("hello")
+    switch.run([need("busybox"), "httpd", "-f", "-p", "80"], name="web", ip="100.64.9.1")
+    switch.wait_service("web", 80)
+    script = [need("ruby"), shutil.copy(SOURCES / "spawning.rb", switch.work), "http://100.64.9.1/"]
     for _ in range(3):
-        result = shared.check([*script, "100"], status=0)
+        result = switch.check([*script, "100"], status=0)
         assert int(result.stdout) == 0, result.stderr
-    wait_until(lambda: int(shared.check([*script, "100"], options=NEVER, status=0).stdout), lambda: "a failure")
+    if without:  # otherwise, failures without a tracer are too rare to wait for
+        wait_until(lambda: int(switch.check([*script, "100"], options=NEVER, status=0).stdout), lambda: "a failure")
 
 
 def test_the_first_signal_fails_no_call(shared: GeneratorSwitch, python: str) -> None:

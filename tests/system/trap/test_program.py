@@ -34,4 +34,5 @@ def test_nothing_is_read_from_a_caller_after_its_call_has_ended() -> None:
 def test_only_the_generator_uses_seccomp() -> None:
     root = Path(trap.__file__).parent
     direct = re.compile(r"seccomp\.[a-z_]+\(|procmem\.write\(|linux\.seccomp import (?!Call$)", re.MULTILINE)
-    assert [path for path in root.rglob("*.py") if direct.search(path.read_text())] == [root / "generators/seccomp.py"]
+    users = {path for path in root.rglob("*.py") if direct.search(path.read_text())}
+    assert users == {root / "generators/seccomp.py", root / "generators/call_records.py"}

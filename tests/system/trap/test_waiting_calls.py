@@ -26,7 +26,11 @@ def test_a_waiting_call_ends_exactly_once(tmp_path, request, how):
     said, made, file = [], {1}, str(tmp_path / "pending")
     generator = SimpleNamespace(valid=lambda call: call.id in made, mark_waiting=lambda _: None)
     program = SimpleNamespace(
-        number=1, generator=generator, reply=lambda _: said.append(0), answer=lambda _, code: said.append(code)
+        number=1,
+        generator=generator,
+        waits_killably=False,
+        reply=lambda _: said.append(0),
+        answer=lambda _, code: said.append(code),
     )
     events, awake, ready = Events(Counters(str(tmp_path / "counters"))), os.eventfd(1), os.eventfd(1)
     request.addfinalizer(lambda: (os.close(awake), os.close(ready)))
@@ -51,7 +55,7 @@ def test_slots_are_added_as_calls_need_them(tmp_path):
     file = str(tmp_path / "pending")
     pending = PendingCalls(file, Events(Counters(str(tmp_path / "counters"))))
     assert len(pending._free) < 4096, "an idle worker holds no list of all slots"
-    program = SimpleNamespace(number=1, generator=SimpleNamespace(mark_waiting=lambda _: None))
+    program = SimpleNamespace(number=1, waits_killably=False, generator=SimpleNamespace(mark_waiting=lambda _: None))
     for tid in range(1, 66_000):
         pending.park(program, SimpleNamespace(id=tid, tid=tid))
     assert unanswered(file).keys() == set(range(1, 65_536))
@@ -62,7 +66,8 @@ def test_timers_watches_and_resumed_calls_have_an_owner(tmp_path):
     file, owners = str(tmp_path / "pending"), {}
     events = Events(Counters(str(tmp_path / "counters")))
     pending = PendingCalls(file, events)
-    server = SimpleNamespace(number=2, generator=SimpleNamespace(valid=lambda _: True, mark_waiting=lambda _: None))
+    generator = SimpleNamespace(valid=lambda _: True, mark_waiting=lambda _: None)
+    server = SimpleNamespace(number=2, waits_killably=False, generator=generator)
     waiting = pending.park(server, SimpleNamespace(id=1, tid=8))
 
     def note(work):

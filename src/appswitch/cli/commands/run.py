@@ -13,6 +13,7 @@ from contextlib import ExitStack
 from functools import partial
 lazy import subprocess
 
+from appswitch import previous_release
 from appswitch.cli.main import disable_features, print_stderr, warn
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.control import client, sandbox_socket, wire
@@ -262,6 +263,7 @@ def _confine_and_attach(
         source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
         traps_debuggers=registration["traps_debuggers"],
+        wait_flags=registration.get("wait_flags", previous_release.WAIT_FLAGS),
         traps_epoll=registration["traps_epoll"],
         sandbox=spec.sandbox,
         allow_renames=spec.allow_renames,

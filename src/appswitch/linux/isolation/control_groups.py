@@ -84,6 +84,25 @@ def directories_in(membership: str, mounts: str) -> list[str]:
     return directories
 
 
+def freezer_files(pid: int) -> list[str]:
+    """Return the files that show whether a process is to be frozen, for `is_freezing`. Raises OSError."""
+    files = []
+    for directory in directories_of(pid):
+        files.append(f"{directory}/freezer.state")  # in version 1, this covers the group's ancestors too
+        while os.path.exists(file := f"{directory}/cgroup.freeze"):
+            files.append(file)
+            directory = os.path.dirname(directory)
+    return list(filter(os.path.exists, files))
+
+
+def is_freezing(files: list[str]) -> bool:
+    for path in files:
+        with suppress(OSError), open(path, "rb", buffering=0) as file:
+            if file.read().startswith((b"1", b"FREEZING")):
+                return True
+    return False
+
+
 def other_memory_group(tid: int) -> str:
     """Return the directory of the group that a thread's memory is charged to, or "" if it is ours. Raises OSError."""
     if (line := _memory_membership(tid)) == _memory_membership("self"):

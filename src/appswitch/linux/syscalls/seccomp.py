@@ -6,10 +6,12 @@ The `listener` is the filter's descriptor, on which calls arrive. It is negative
 import ctypes
 import errno
 import fcntl
+import functools
 import os
 import select
 import struct
 from typing import NamedTuple
+lazy from mmap import mmap
 
 from appswitch.linux import features
 from appswitch.linux.arch import NR
@@ -17,6 +19,11 @@ from appswitch.linux.libc import last_error, libc
 
 SET_MODE_FILTER = 1
 FLAG_NEW_LISTENER = 8
+#: With the first flag, only SIGKILL ends a call that was received (Linux 5.19). With the second, the kernel restarts a
+#: call that a signal ends before that (Linux 7.4).
+_WAIT_KILLABLE_RECV, _RESTART_BEFORE_RECV = 32, 64
+#: Results that only the kernel sees. After a handler, it restarts the call if that has SA_RESTART, or in any case.
+ERESTARTSYS, ERESTARTNOINTR = 512, 513
 _PR_SET_NO_NEW_PRIVS = 38
 
 # The ioctls SECCOMP_IOCTL_NOTIF_*, and then their flags (linux/seccomp.h).
@@ -26,14 +33,13 @@ _ADDFD_SETFD = 1
 _ADDFD_SEND = 2
 _CONTINUE = 1
 
-_NOTIFICATION = struct.Struct("QIIiIQ6Q")
+NOTIFICATION = struct.Struct("QIIiIQ6Q")
 _RESPONSE = struct.Struct("QqiI")  # call ID, value, negative errno, flags
 _ADDFD_REQUEST = struct.Struct("QIIII")  # call ID, flags, our descriptor, the caller's, its flags
 _ID = struct.Struct("Q")
 _new_tuple = tuple.__new__  # a faster equivalent of Call._make
 # Requests use mutable buffers, because fcntl.ioctl() raises and discards an exception internally when given `bytes`.
 _id, _response, _addfd_request = bytearray(_ID.size), bytearray(_RESPONSE.size), bytearray(_ADDFD_REQUEST.size)
-_EMPTY_NOTIFICATION = bytes(_NOTIFICATION.size)
 
 
 class _SockFprog(ctypes.Structure):
@@ -61,7 +67,22 @@ class AlreadyFiltered(Exception):
     """The thread already has a seccomp listener, and the kernel allows only one (EBUSY)."""
 
 
-def install(program: bytes, *, listener: bool = True) -> int:
+@functools.cache
+def wait_flags() -> int:
+    """Return those of the flags for waiting calls that this kernel accepts. It checks them before it reads a filter."""
+    for flags in (_WAIT_KILLABLE_RECV | _RESTART_BEFORE_RECV, _WAIT_KILLABLE_RECV):
+        libc.syscall(NR.seccomp, SET_MODE_FILTER, FLAG_NEW_LISTENER | flags, None)
+        if ctypes.get_errno() == errno.EFAULT and not features.left_out(features.WAIT_KILLABLE):
+            return flags
+    return 0
+
+
+def with_wait_flags(program: bytes, flags: int) -> bytes:
+    """Append such flags to a filter as one more instruction, for `install_filter` in native/container/confine.h."""
+    return program + struct.pack("=4xI", flags)
+
+
+def install(program: bytes, *, listener: bool = True, flags: int = 0) -> int:
     """Install a filter on this thread and its descendants. Return the close-on-exec listener, or 0 without `listener`.
 
     Without CAP_SYS_ADMIN in its user namespace, NO_NEW_PRIVS is set first. Raises AlreadyFiltered or OSError.
@@ -69,7 +90,7 @@ def install(program: bytes, *, listener: bool = True) -> int:
     if features.left_out(features.NOTIFY):
         raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
     request = _SockFprog(len(program) // 8, program)
-    arguments = NR.seccomp, SET_MODE_FILTER, FLAG_NEW_LISTENER if listener else 0, ctypes.byref(request)
+    arguments = NR.seccomp, SET_MODE_FILTER, FLAG_NEW_LISTENER | flags if listener else 0, ctypes.byref(request)
     fd: int = libc.syscall(*arguments)
     if fd < 0 and ctypes.get_errno() == errno.EACCES:
         libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
@@ -90,16 +111,18 @@ def prefer_sync_wake_up(listener: int, enabled: bool = True) -> bool:
     return True
 
 
-def receive(listener: int) -> Call | None:
-    """Return the next trapped call, or None if its thread was interrupted or has died meanwhile."""
-    buffer = bytearray(_EMPTY_NOTIFICATION)
+def receive(listener: int, buffer: mmap) -> Call | None:
+    """Return the next trapped call, or None if its thread was interrupted or has died meanwhile.
+
+    The kernel writes it to the start of `buffer`, which must be zero. Python would copy a buffer of 1 KiB or less.
+    """
     try:
         fcntl.ioctl(listener, _RECV, buffer)
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.EINTR):
             return None
         raise
-    return _new_tuple(Call, _NOTIFICATION.unpack(buffer))
+    return _new_tuple(Call, NOTIFICATION.unpack_from(buffer))
 
 
 def any_received(listener: int) -> bool:

@@ -99,6 +99,8 @@ class Standby(WorkerLoop):
         if not self._worker.programs:
             self._exit()
         rescue.start(listener, partial(self._hand_over, listener))
+        for program in list(self._worker.programs.values()):
+            super()._take_over_calls(program)
         self.run_in_python()  # the loop's C version would bypass the `decide` override
 
     def _adopt_program(self, entry: ProgramEntry, stored: dict[str, list[int]]) -> None:
@@ -117,6 +119,9 @@ class Standby(WorkerLoop):
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
         """Do nothing: on standby, no health checks run, no tracer starts and no ports are published."""
+
+    def _take_over_calls(self, program: TrappedProgram) -> None:
+        """Do nothing yet: a call may stall, so `serve` handles them once the rescue has started."""
 
     def _refuse_packet(self, entry: ProgramEntry, _events: int) -> None:
         """Answer a datagram with an ICMP error, so that DNS and UDP clients fail immediately."""

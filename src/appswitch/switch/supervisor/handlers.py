@@ -6,6 +6,7 @@ from functools import partial
 from appswitch import __version__, previous_release, release
 from appswitch.control import requests
 from appswitch.control.errors import SwitchError
+from appswitch.linux.syscalls import seccomp
 from appswitch.router import membership, other_hosts
 from appswitch.switch.queries import history, queries, reservations, traffic
 from appswitch.switch.queries.view import View
@@ -99,7 +100,8 @@ def _answer_about_faults(view: View, request: requests.AddFault | requests.ListF
 
 def _send_release(context: SupervisorContext, client: ControlClient, _: requests.GetRelease) -> None:
     result = {"version": __version__, "release": release.NUMBER, "capabilities": previous_release.CAPABILITIES}
-    context.control.reply(client, {"ok": True, "result": result})
+    # A container's runtime needs the flags before it registers the program.
+    context.control.reply(client, {"ok": True, "result": result, "wait_flags": seccomp.wait_flags()})
 
 
 def _send_health(context: SupervisorContext, health: HealthCheck, client: ControlClient, _: requests.GetHealth) -> None:

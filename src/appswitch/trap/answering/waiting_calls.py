@@ -1,8 +1,8 @@
 """Parks programs' trapped system calls that the worker cannot answer yet. The calling thread stays blocked.
 
 They are keyed by thread: the kernel does not report a cancelled call, but its thread eventually makes another. A mapped
-file has a *slot* for each unanswered call. If the worker dies, the next one makes exactly those threads repeat their
-calls. The watchdog uses the file to find the program that blocks a worker.
+file has a *slot* for each unanswered call, by which the watchdog finds the program that blocks a worker. The next
+worker gets the calls themselves from `trap.generators.call_records`. `trap.signals.parked_calls` ends them for signals.
 """
 
 import math
@@ -11,7 +11,7 @@ import os
 import select
 import struct
 import time
-from collections.abc import Callable, Container
+from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from socket import SOL_SOCKET
@@ -24,7 +24,7 @@ from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.events import Events
 from appswitch.trap.program import TrappedProgram
 
-#: The number of waiting calls that are recorded. Further calls are not recovered if the worker crashes.
+#: The number of waiting calls that get a slot.
 _SLOTS = 1 << 16
 #: The bytes of that file whose disk space is reserved from the start.
 RESERVED = 1 << 14
@@ -145,7 +145,11 @@ class PendingCalls:
         slots = [slot for slot, call in enumerate(stored) if call]
         for slot in slots:
             self._slots[slot] = 0
-        self._left_over = sorted({stored[slot] & _TID for slot in slots} - {0})
+        self._left_over = {stored[slot] for slot in slots if stored[slot] & _TID}
+        #: The calls that `trap.signals.parked_calls` has not seen yet, by thread, and whether its timer runs.
+        self.newly_parked: Final[dict[int, WaitingCall]] = {}
+        self.is_watched = False
+        self.start_watch: Callable[[], None] = lambda: None
         #: The deadlines of the previous worker's parked calls, by thread and SO_COOKIE.
         self.inherited_deadlines: dict[tuple[int, int], float] = {}
         self._deadlines: dict[WaitingCall, tuple[int, float]] = {}
@@ -180,11 +184,11 @@ class PendingCalls:
         """Return the thread, the socket's SO_COOKIE and the deadline of each call that `time_out` is to fail."""
         return [(waiting.call.tid, *entry) for waiting, entry in self._deadlines.items()]
 
-    def left_over(self, excluded: Container[int] = ()) -> list[int]:
-        """Return the threads that the previous worker left unanswered, each only once."""
-        tids = [tid for tid in self._left_over if tid not in excluded]
-        self._left_over = [tid for tid in self._left_over if tid in excluded]
-        return tids
+    def left_over(self, program: int) -> list[int]:
+        """Return the threads of a program that the previous worker left unanswered, each only once."""
+        taken = {entry for entry in self._left_over if entry >> 32 == program}
+        self._left_over -= taken
+        return sorted(entry & _TID for entry in taken)
 
     def begin(self, tid: int, program: int) -> None:
         self._slots[0] = program << 32 | tid
@@ -199,7 +203,7 @@ class PendingCalls:
     def park(self, program: TrappedProgram, call: Call) -> WaitingCall:
         """Leave a call unanswered until an event resumes it.
 
-        If all 65,535 slots are taken, or the disk is full, the call gets no slot, and is not recovered after a crash.
+        If all 65,535 slots are taken, or the disk is full, the call gets no slot.
         """
         if (previous := self.by_thread.get(call.tid)) is not None:
             previous.cancel()
@@ -209,7 +213,15 @@ class PendingCalls:
             self._slots[slot] = program.number << 32 | call.tid
         waiting = self.by_thread[call.tid] = WaitingCall(program, call, self, slot)
         program.generator.mark_waiting(call)
+        if program.waits_killably:
+            self.newly_parked[call.tid] = waiting
+            self.watch()
         return waiting
+
+    def watch(self) -> None:
+        if not self.is_watched:
+            self.is_watched = True
+            self.start_watch()
 
     def forget_program(self, program: TrappedProgram) -> None:
         """Cancel the parked calls of a program that has exited."""

@@ -22,6 +22,9 @@ class Generator(Protocol):
     def has_unanswered(self) -> bool:
         """Return whether any worker, including a dead one, has received a call and not answered it."""
 
+    def take_over(self) -> int:
+        """Make `receive` return the calls that earlier workers have recorded and not answered. Return their number."""
+
     def valid(self, call: Call) -> bool:
         """Return whether the thread still waits for the answer."""
 
@@ -36,6 +39,12 @@ class Generator(Protocol):
 
     def mark_waiting(self, call: Call) -> None:
         """Report that the call has begun, and now waits for an event. From now on a signal may interrupt it."""
+
+    def was_woken(self, call: Call) -> bool:
+        """Return whether a waiting call's thread has been woken to install a descriptor."""
+
+    def interrupt(self, call: Call, code: int) -> None:
+        """End a call with ERESTARTSYS or ERESTARTNOINTR, which needs something to be pending for its thread."""
 
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         """Put a copy of our descriptor at the caller's `number`, without answering. Raises OSError."""

@@ -68,6 +68,15 @@ class PtraceGenerator:
     def has_unanswered(self) -> bool:
         return False  # the tracer sends them again
 
+    def take_over(self) -> int:
+        return 0
+
+    def was_woken(self, call: Call) -> bool:
+        return False
+
+    def interrupt(self, call: Call, code: int) -> None:
+        pass  # the tracer ends a call for a signal itself
+
     def valid(self, call: Call) -> bool:
         slot = call.id % protocol.SLOTS
         if self.fd < 0 or self._slots[slot] != call.id or self._answered.get(slot) == call.id:

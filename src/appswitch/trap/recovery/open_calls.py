@@ -1,7 +1,8 @@
 """Makes threads repeat the trapped calls that a dead worker has received, and can never answer.
 
 The kernel delivers a call only once. But a thread that is stopped by ptrace leaves its call, and makes it again when
-the tracer detaches. The program notices nothing.
+the tracer detaches. The program notices nothing. This serves only programs whose filters lack WAIT_KILLABLE_RECV, such
+as those that the previous release has started. The calls of all others are in `trap.generators.call_records`.
 """
 
 import time

@@ -32,7 +32,3 @@ class PendingInstalls:
     def take_left_over(self, program: int) -> list[tuple[Call, int]]:
         """Return a program's calls that the previous worker may not have answered, each with the socket's cookie."""
         return self._left_over.pop(program, [])
-
-    def left_over_threads(self) -> set[int]:
-        """Return the threads that `take_left_over` has yet to return. Their calls must not be restarted before."""
-        return {call.tid for records in self._left_over.values() for call, _ in records}

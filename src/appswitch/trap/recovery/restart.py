@@ -107,7 +107,7 @@ class Recovery:
         self._recover_listeners(program, self._stored.pop(program.number, {}), passed)
 
     def _recover(self, program: TrappedProgram) -> None:
-        """Restore a program's connections and listeners, and then restart its open calls."""
+        """Restore a program's connections and listeners."""
         worker = self._worker
         events = worker.events
         program.is_recovered = True
@@ -124,11 +124,12 @@ class Recovery:
         events.guard(pending_connects.recover, worker, program, self._placeholders)
         self._resume(undelivered)
         new_descriptors.recover(worker, program)
-        unanswered = worker.pending.left_over(worker.pending_installs.left_over_threads())
-        open_calls.restart_when_blocked(events, unanswered)
-        if program.generator.has_unanswered():
-            # The previous worker died before it could record this call's thread.
-            open_calls.restart(events, program.threads())
+        unanswered = worker.pending.left_over(program.number)
+        if not program.waits_killably:  # otherwise its generator has the calls themselves
+            open_calls.restart_when_blocked(events, unanswered)
+            if program.generator.has_unanswered():
+                # The previous worker died before it could record this call's thread.
+                open_calls.restart(events, program.threads())
 
     def _recover_listeners(self, program: TrappedProgram, stored: dict[str, list[int]], passed: int = 0) -> None:
         for extension in self._extensions:
@@ -157,5 +158,6 @@ class Recovery:
                     if end.server:
                         worker.ends.by_names[end.names] = max(end.cookie, worker.ends.by_names.get(end.names, 0))
                     worker.ends.persist_closed(end.cookie, end.closed)
-            open_calls.restart(worker.events, threads)
+            if not program.waits_killably:
+                open_calls.restart(worker.events, threads)
             self._supervisor.forget(inheritance.key_of(program.number))

@@ -11,19 +11,22 @@ from functools import partial
 
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.syscalls import ptrace
+from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR, Call
+from appswitch.trap.generators import Generator
 
 _ALL_SIGNALS = (1 << 64) - 1
 #: Seconds until a thread that has not stopped yet is tried again. The interval doubles up to the maximum.
 _FIRST_INTERVAL, _MAX_INTERVAL = 0.0002, 0.1
 
 
-def hold(timers: Timers, tid: int, is_in_call: Callable[[], bool]) -> bool:
+def hold(timers: Timers, generator: Generator, call: Call) -> bool:
     """Stop a thread, and return whether it was still in its call. `pass_on` or `release` must then follow."""
-    if not ptrace.seize(tid):
+    if not ptrace.seize(tid := call.tid):
         return False
-    is_held = is_in_call()  # from now on, no handler can run
+    is_held = generator.valid(call)  # from now on, no handler can run
     with suppress(ProcessLookupError):
         ptrace.request(ptrace.INTERRUPT, tid)
+        generator.interrupt(call, ERESTARTNOINTR)  # the request alone does not end a call that was received
     if not is_held:
         release(timers, tid)
     return is_held

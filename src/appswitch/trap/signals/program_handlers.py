@@ -165,7 +165,7 @@ class ProgramHandlers:
         is_settled = self._asked.get(process.pid) == process.handlers and process.pid not in self._unattached
         if is_overdue or is_settled or not self._is_suspect(process, is_calling=True):
             return False
-        if not held_threads.hold(self._worker.events, call.tid, partial(self._program.generator.valid, call)):
+        if not held_threads.hold(self._worker.events, self._program.generator, call):
             self._consider(process)
             return False
         self._held[call.tid] = call, process

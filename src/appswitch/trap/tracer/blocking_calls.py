@@ -22,12 +22,10 @@ from appswitch.linux.arch import NR, NUMBERS
 from appswitch.linux.process import pidfd, procmem
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.registers import Registers
+from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR, ERESTARTSYS
 from appswitch.trap.answering.waiting_calls import deadline_of
 from appswitch.trap.listeners.listener_options import MIN_TIMEOUT
 from appswitch.trap.program import as_int
-
-#: Results that only the kernel sees. After a handler, it restarts the call if that has SA_RESTART, or in any case.
-ERESTARTSYS, ERESTARTNOINTR = 512, 513
 
 _NAMES = {number: name for name, number in NUMBERS.items()}
 #: Calls that wait for an event: the index of the timeout among their arguments, and their result when it expires.

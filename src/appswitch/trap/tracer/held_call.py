@@ -11,7 +11,8 @@ from appswitch.linux.arch import NR
 from appswitch.linux.process import procfs
 from appswitch.linux.syscalls import ptrace, registers
 from appswitch.linux.syscalls.registers import Registers
-from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR, INTERRUPTIBLE
+from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR
+from appswitch.trap.tracer.blocking_calls import INTERRUPTIBLE
 from appswitch.trap.tracer.stops import Stops
 
 _ALL_SIGNALS, _INT_MASK = (1 << 64) - 1, (1 << 32) - 1

@@ -22,8 +22,9 @@ from appswitch.linux.events.timers import Timers
 from appswitch.linux.process import vitals
 from appswitch.linux.sockets.fd_passing import receive_with_fds
 from appswitch.linux.syscalls import ptrace, registers
+from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR
 from appswitch.trap.tracer import injection
-from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR, interruption_of
+from appswitch.trap.tracer.blocking_calls import interruption_of
 from appswitch.trap.tracer.held_call import HeldCall
 from appswitch.trap.tracer.restarts import Restarts
 from appswitch.trap.tracer.stops import Stops

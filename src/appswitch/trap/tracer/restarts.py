@@ -22,6 +22,7 @@ from appswitch.linux.events.timers import Timers
 from appswitch.linux.process import procfs
 from appswitch.linux.syscalls import ptrace, registers
 from appswitch.linux.syscalls.registers import LeftCalls, Registers
+from appswitch.linux.syscalls.seccomp import ERESTARTSYS
 from appswitch.trap.tracer import blocking_calls
 from appswitch.trap.tracer.blocking_calls import CallTimeout, Transfer
 from appswitch.trap.tracer.interrupts import interrupt
@@ -178,7 +179,7 @@ def _is_ignored(tid: int, number: int, is_event: bool) -> bool:
 def _advance(tid: int, restart: _Restart, result: int) -> bool:
     """Record the result of one execution, and return whether the program's call would still be waiting."""
     if result <= 0:
-        return result == -errno.EINTR or (restart.done > 0 and result == -blocking_calls.ERESTARTSYS)
+        return result == -errno.EINTR or (restart.done > 0 and result == -ERESTARTSYS)
     parts = restart.parts
     if not restart.done:
         with suppress(OSError):

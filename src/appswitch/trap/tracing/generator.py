@@ -67,6 +67,7 @@ class TracingGenerator:
         self._inner = inner = program.generator
         self.fd, self.has_unanswered = inner.fd, inner.has_unanswered
         self.valid, self.replace, self.mark_waiting = inner.valid, inner.replace, inner.mark_waiting
+        self.take_over, self.was_woken, self.interrupt = inner.take_over, inner.was_woken, inner.interrupt
         self._worker = worker
         self._sink = Sink(writer)
         self._open: dict[int, _OpenCall] = {}

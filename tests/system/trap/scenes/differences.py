@@ -94,10 +94,6 @@ def accept_with_timeout_and_restart() -> object:
     return kind(raw("accept", server.fileno(), None, None))
 
 
-KEPT: list[object] = []
-"""Buffers into which an answer may still be written after its call gave EINTR (`write_after_eintr` in known.toml)."""
-
-
 @scene
 def other_calls_are_interrupted() -> object:
     """A handler without SA_RESTART that runs during a trapped call gives EINTR, natively never.
@@ -106,7 +102,6 @@ def other_calls_are_interrupted() -> object:
     """
     server = listening()
     room, length = ctypes.create_string_buffer(64), ctypes.c_int(64)
-    KEPT.extend((room, length))
     storm = Storm(NO_RESTART, LIMIT, number=signal.SIGUSR1)
     # Natively a second; trapped at least five, should the first signals all miss.
     found = any(raw("getsockname", server.fileno(), room, ctypes.byref(length)) == "EINTR" for _ in range(300_000))

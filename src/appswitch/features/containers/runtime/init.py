@@ -18,6 +18,7 @@ from appswitch.launch import epoll_filter, filter, landlock_filter
 from appswitch.linux import features, libc
 from appswitch.linux.isolation import landlock
 from appswitch.linux.process import pidfd
+from appswitch.linux.syscalls import seccomp
 from appswitch.model.identity import Refusal
 
 NAME = "appswitch-init"
@@ -71,6 +72,7 @@ def confine(
     guarded: bool,
     traps_epoll: bool,
     io_uring: bool,
+    wait_flags: int,
 ) -> tuple[int, int]:
     """Tell the helper to confine itself, and return its pid and the listener of its seccomp filter.
 
@@ -86,7 +88,7 @@ def confine(
     request = _CONFINE_REQUEST.pack(*capabilities, profile.MARK, use_landlock, len(bpf_filter) // 8)
     try:
         rights = [] if shared is None else [(socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", shared))]
-        sock.sendmsg([request + bpf_filter], rights, socket.MSG_NOSIGNAL)
+        sock.sendmsg([request + seccomp.with_wait_flags(bpf_filter, wait_flags)], rights, socket.MSG_NOSIGNAL)
         poll.poll(_START_TIMEOUT_MS)
         reply, ancillary, _, _ = sock.recvmsg(256, socket.CMSG_SPACE(_CREDENTIALS.size), socket.MSG_DONTWAIT)
     except BlockingIOError, ConnectionError:

@@ -20,7 +20,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from appswitch import formats
+from appswitch import formats, previous_release
 from appswitch.control import client, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -377,6 +377,8 @@ class _RuntimeCall:
         capabilities = spec.capability_masks(config["process"])
         shared = None if sibling is None else network_sharing.open_namespace(sibling)
         wanted = ProgramSpec.from_request(request)
+        with self._switch() as switch:
+            wait_flags = switch.request(wire.GetRelease()).get("wait_flags", previous_release.WAIT_FLAGS)
         pid, listener = init.confine(
             to_init,
             capabilities,
@@ -385,6 +387,7 @@ class _RuntimeCall:
             guarded=container.guarded,
             traps_epoll=wanted.trap_epoll == "always",
             io_uring=wanted.io_uring,
+            wait_flags=wait_flags,
         )
         joined = sibling if sibling is not None and network_sharing.has_joined(pid, sibling) else None
         container = container._replace(first_program=grantee(joined.number, joined.container) if joined else 0)

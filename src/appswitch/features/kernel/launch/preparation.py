@@ -75,7 +75,8 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
             ) from None
         prefix = landlock_filter.build()
         try:
-            listener = seccomp.install(prefix + build_filter(debuggers=plan.traps_debuggers, io_uring=plan.io_uring))
+            main = build_filter(debuggers=plan.traps_debuggers, io_uring=plan.io_uring)
+            listener = seccomp.install(prefix + main, flags=plan.wait_flags)
         except seccomp.AlreadyFiltered, OSError:
             raise LaunchError(
                 f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR}"

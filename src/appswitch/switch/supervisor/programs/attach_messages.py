@@ -61,6 +61,7 @@ def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
         signal_tracer=_optional(entry, SIGNAL_TRACER),
         proxy_password=entry.proxy_password,
         pid=entry.pid,
+        calls=_optional(entry, "calls"),
         is_tracing_paused=entry.is_tracing_paused,
     )
 

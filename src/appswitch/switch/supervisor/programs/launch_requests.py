@@ -14,6 +14,7 @@ from appswitch.control.requests import CheckLaunch, DescribeVeth, Launch, Regist
 from appswitch.launch import epoll_filter, filter, host_files, landlock_filter, launcher, namespace_setup, nsswitch
 from appswitch.linux import features
 from appswitch.linux.network import device
+from appswitch.linux.syscalls import seccomp
 from appswitch.model.address import unpack
 from appswitch.model.options import run_arguments
 from appswitch.model.options.program_spec import ProgramSpec
@@ -133,7 +134,8 @@ class LaunchRequests:
 @cache
 def _filter(*, raw_icmp: bool, debuggers: bool, sandbox: bool, epoll: bool, io_uring: bool) -> bytes:
     prefix = landlock_filter.build() + (epoll_filter.build() if epoll else b"")
-    return prefix + filter.build(raw_icmp=raw_icmp, debuggers=debuggers, sandbox=sandbox, io_uring=io_uring)
+    main = filter.build(raw_icmp=raw_icmp, debuggers=debuggers, sandbox=sandbox, io_uring=io_uring)
+    return seccomp.with_wait_flags(prefix + main, seccomp.wait_flags())
 
 
 def _bytes(value: str) -> bytes:

@@ -22,6 +22,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, GiveUpNames, RegisterProgram
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.host import systemd_units
+from appswitch.linux.syscalls import seccomp
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.container import Container
@@ -73,6 +74,7 @@ from appswitch.table import changes
 from appswitch.table.store import Table
 from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import ProgramFeature
+from appswitch.trap.generators import call_records
 from appswitch.trap.options import ALWAYS, KERNEL, PTRACE, SECCOMP, ProgramOptions
 
 log = logging.getLogger("appswitch.supervisor")
@@ -193,6 +195,7 @@ class Programs:
             "label": entry.identity.name_or_address,
             "warnings": warnings,
             "traps_debuggers": entry.options.allows_signal_tracer,
+            "wait_flags": seccomp.wait_flags(),
             "traps_epoll": entry.options.traps_epoll,
             "uses_proxy": entry.options.proxies.used is not None,
             "running_names": self.pool.running_names(),
@@ -329,6 +332,8 @@ class Programs:
             extension.attach(entry, fds)
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
         client.fds = []
+        if not traced and seccomp.wait_flags():
+            entry.fds["calls"] = [call_records.new_file()]
         entry.since = time.time()
         if request.peers:
             entry.peers = frozenset(request.peers).intersection(self.pool.running_names())

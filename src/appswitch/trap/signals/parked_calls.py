@@ -1,0 +1,226 @@
+"""Ends the parked calls of threads that a signal, a debugger or a freezer is waiting for.
+
+A program's filter has WAIT_KILLABLE_RECV, so only an answer ends a call that a worker has received. That keeps the
+switch from writing to memory which the program has reused, but the kernel no longer interrupts a parked call. So the
+worker looks at the waiting threads, and answers with the code that the kernel would have used, such as ERESTARTSYS.
+The call then counts as gone, like any that a signal has interrupted. Such a code is safe only if something is pending
+for the thread, because the kernel would otherwise return it to the program.
+
+For example, a thread waits in accept(), in the state S. Ctrl-C wakes it, and it goes back to sleep in the state D. That
+has advanced its process's processor time, so the next look reads the states of that process's waiting threads, and
+finds it. While the time stands still, a look costs one system call for the whole process. Of a process with many
+waiting threads, a look examines only the main one. A *sweep* examines the others, at a pace that its cost allows.
+
+A thread also changes to D when it is *woken* to install a descriptor, as before a blocking connect() to the outside.
+Its state then shows nothing, so each look examines it, and the worker first makes something pending itself.
+"""
+
+import os
+import time
+from collections import deque
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from appswitch.linux.arch import NR
+from appswitch.linux.events.timers import Timer
+from appswitch.linux.isolation import control_groups
+from appswitch.linux.process import sleepers, waiting_threads
+from appswitch.linux.process.waiting_threads import UNINTERRUPTIBLE, Pending
+from appswitch.linux.syscalls import ptrace
+from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR, ERESTARTSYS
+from appswitch.trap.answering.waiting_calls import PendingCalls, WaitingCall
+from appswitch.trap.events import NOBODY
+from appswitch.trap.program import Failure, as_int
+from appswitch.trap.signals import held_threads
+from appswitch.trap.signals.machine_sleep import MachineSleep
+
+#: Seconds between two looks.
+_INTERVAL = 0.015
+#: A process with more parked calls than this is swept.
+_FEW_CALLS = 16
+#: Looking takes at most this share of a processor, after a burst of these seconds. Beyond that, signals act later.
+_SHARE, _BURST = 0.05, 0.05
+#: Seconds of looking after which the worker serves other events.
+_SLICE = 0.0005
+_NATIVELY_WAITING = (NR.connect, NR.accept, NR.accept4)
+
+
+@dataclass(slots=True, eq=False)
+class _Watched:
+    """A parked call of the process `pid`. The other fields are for a woken thread, as the last look has found it."""
+
+    waiting: WaitingCall
+    pid: int
+    pending: Pending | None = None
+    freezer_files: list[str] | None = None
+
+
+@dataclass(slots=True)
+class _Process:
+    processor_time: int | None = None
+    #: Its parked calls, by thread.
+    calls: dict[int, _Watched] = field(default_factory=dict)
+    has_woken_calls: bool = False
+    #: Whether any of its many threads may have changed since the last sweep began.
+    needs_sweep: bool = False
+
+    def take_calls(self) -> Iterable[_Watched]:
+        """Return all calls for an examination, which finds the woken ones again."""
+        self.has_woken_calls = self.needs_sweep = False
+        return self.calls.values()
+
+
+class ParkedCallWatch:
+    """Watches the parked calls of one worker. Its timer runs only while there are any."""
+
+    def __init__(self, pending: PendingCalls, set_receiving: Callable[[bool], None]) -> None:
+        self._pending = pending
+        self._events = events = pending.events
+        self._sleep = MachineSleep(events, set_receiving, self._restart_all)
+        self._timer = Timer(events, events.owned_by(NOBODY, self._look))
+        self._processes: dict[int, _Process] = {}
+        #: The calls that the current look has yet to examine, and those of the current sweep.
+        self._urgent: deque[_Watched] = deque()
+        self._sweep: deque[_Watched] = deque()
+        self._next_look = 0.0
+        #: The seconds that looking may still take, and when that was computed.
+        self._credit, self._credited_at = _BURST, 0.0
+        pending.start_watch = partial(self._timer.start, _INTERVAL)
+
+    def _restart_all(self) -> None:
+        """Make each thread leave its parked call, and repeat it."""
+        for waiting in list(self._pending.by_thread.values()):
+            if waiting.program.waits_killably and waiting.program.generator.valid(waiting.call):
+                with suppress(OSError):  # it has exited
+                    self._wake_and_release(waiting, waiting.program.group(waiting.call.tid), ERESTARTNOINTR)
+
+    def _look(self) -> None:
+        started = time.monotonic()
+        try:
+            if started >= self._next_look and not self._urgent:
+                self._next_look = started + _INTERVAL
+                self._begin_look()
+            for queue in (self._urgent, self._sweep):
+                end = time.monotonic() + _SLICE
+                while queue and time.monotonic() < end:
+                    self._examine(queue.popleft())
+        finally:
+            self._schedule(started)
+
+    def _schedule(self, started: float) -> None:
+        now = time.monotonic()
+        self._credit = min(self._credit + (now - self._credited_at) * _SHARE, _BURST) - (now - started)
+        self._credited_at = now
+        self._pending.is_watched = bool(self._processes or self._pending.newly_parked)
+        if not self._pending.is_watched:
+            self._urgent.clear()
+            self._sweep.clear()
+        elif self._urgent or (self._sweep and self._credit > 0):
+            self._timer.start(0)
+        else:
+            self._timer.start(max(self._next_look - now, -self._credit / _SHARE))
+
+    def _begin_look(self) -> None:
+        """Queue the calls whose threads may have changed. The time is read first, so that no later change is missed."""
+        while self._pending.newly_parked:
+            self._add(self._pending.newly_parked.popitem()[1])
+        if self._processes:
+            self._sleep.watch()
+        is_sweeping = bool(self._sweep)
+        for pid, process in self._processes.items():
+            processor_time = waiting_threads.processor_time(pid)
+            is_due = process.has_woken_calls or processor_time != process.processor_time
+            process.processor_time = processor_time
+            if len(process.calls) <= _FEW_CALLS:
+                if is_due or process.needs_sweep:
+                    self._urgent += process.take_calls()
+                continue
+            if is_due and pid in process.calls:  # the kernel prefers the main thread for a process's signal
+                self._urgent.append(process.calls[pid])
+            process.needs_sweep |= is_due
+            if process.needs_sweep and not is_sweeping:
+                self._sweep += process.take_calls()
+
+    def _add(self, waiting: WaitingCall) -> None:
+        if not waiting.done:
+            with suppress(OSError):  # the thread has exited
+                watched = _Watched(waiting, waiting.program.group(waiting.call.tid))
+                process = self._processes.setdefault(watched.pid, _Process())
+                process.calls[waiting.call.tid] = watched
+                process.processor_time = None
+
+    def _examine(self, watched: _Watched) -> None:
+        waiting, process = watched.waiting, self._processes.get(watched.pid)
+        if process is None or process.calls.get(waiting.call.tid) is not watched:
+            return  # it was queued twice, or the thread is in another call by now
+        is_over = waiting.done
+        if not is_over:
+            try:
+                is_over = self._events.owned_by(waiting.program.number, self._release_if_wanted)(watched)
+            except OSError:  # the thread has exited, or descriptors are short
+                is_over = not waiting.program.generator.valid(waiting.call)
+                process.processor_time = None
+        if is_over:
+            del process.calls[waiting.call.tid]
+            if not process.calls:
+                del self._processes[watched.pid]
+
+    def _release_if_wanted(self, watched: _Watched) -> bool:
+        """Return whether the thread has left its call. Raises OSError."""
+        waiting = watched.waiting
+        call, generator = waiting.call, waiting.program.generator
+        state = waiting_threads.state(watched.pid, call.tid)
+        if not generator.valid(call):  # otherwise, that state was one of this call
+            return True
+        if state != UNINTERRUPTIBLE:
+            return False
+        if not generator.was_woken(call):
+            generator.interrupt(call, _code_of(waiting))
+            return True
+        self._processes[watched.pid].has_woken_calls = True
+        return _is_wanted(watched) and self._wake_and_release(waiting, watched.pid, _code_of(waiting))
+
+    def _wake_and_release(self, waiting: WaitingCall, pid: int, code: int) -> bool:
+        """Answer with `code`, after making sure that something is pending. Return False if that is impossible."""
+        tid = waiting.call.tid
+        release = partial(waiting.program.generator.interrupt, waiting.call, code)
+        if not _is_certain(waiting_threads.pending(tid)):
+            if ptrace.interrupt(tid):
+                release()
+                held_threads.release(self._events, tid)
+                return True
+            if not (sleepers.wake_traced(pid, tid) and _is_certain(waiting_threads.pending(tid))):
+                return False
+        release()
+        return True
+
+
+def _is_certain(pending: Pending) -> bool:
+    """Return whether a signal is pending for this very thread."""
+    return bool(pending.own or (pending.shared and pending.thread_count == 1))
+
+
+def _is_wanted(watched: _Watched) -> bool:
+    """Return whether anything seems to wait for a woken thread. Raises OSError."""
+    tid, earlier = watched.waiting.call.tid, watched.pending
+    pending = watched.pending = waiting_threads.pending(tid)
+    # The kernel prefers the main thread for a process's signal. Any other that it chooses leaves the signal pending.
+    if pending.own or (pending.shared and tid == watched.pid):
+        return True
+    if earlier is not None and (pending.shared & earlier.shared or pending.tracer not in (0, earlier.tracer)):
+        return True
+    if watched.freezer_files is None:
+        watched.freezer_files = control_groups.freezer_files(tid)
+    is_stopped = pending.thread_count > 1 and waiting_threads.is_being_stopped(watched.pid, tid)
+    return is_stopped or control_groups.is_freezing(watched.freezer_files)
+
+
+def _code_of(waiting: WaitingCall) -> int:
+    """Return the code that ends a call for a signal. One that never waits natively must not fail with EINTR."""
+    call = waiting.call
+    with suppress(Failure, OSError):  # another thread has closed the socket
+        if call.nr not in _NATIVELY_WAITING or waiting.program.status_flags(call, as_int(call.a0)) & os.O_NONBLOCK:
+            return ERESTARTNOINTR
+    return ERESTARTSYS
