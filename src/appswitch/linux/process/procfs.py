@@ -109,6 +109,11 @@ def is_runnable(tid: int) -> bool:
     return "\nState:\tR" in read_text(f"/proc/{tid}/status")
 
 
+def is_undisturbed(tid: int) -> bool:
+    """Return whether a thread sleeps so that a signal would wake it."""
+    return "\nState:\tS" in read_text(f"/proc/{tid}/status")
+
+
 def tracer_of(tid: int) -> int:
     """Return the process that traces a thread, or 0 if it has none or has exited."""
     with suppress(OSError), open(f"/proc/{tid}/status", "rb", buffering=0) as file:

@@ -146,7 +146,7 @@ def _park(attempt: Attempt, key: Key, deadline: float, retry: Handler) -> None:
 
     def check_signals() -> None:
         children = exit_requests.running_children(call.tid)  # an exit that has not interrupted it explains nothing
-        is_woken = procfs.is_runnable(call.tid)  # an interrupted call stays pending until its thread runs
+        is_woken = not procfs.is_undisturbed(call.tid)  # an interrupted call stays pending for a while
         if exit_requests.is_pending(call.tid):
             waiting.resume(partial(worker.handle, retry, program, call))
         elif waiting.is_pending():

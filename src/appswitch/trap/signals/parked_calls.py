@@ -220,6 +220,8 @@ def _is_wanted(watched: _Watched) -> bool:
 def _code_of(waiting: WaitingCall) -> int:
     """Return the code that ends a call for a signal. One that never waits natively must not fail with EINTR."""
     call = waiting.call
+    if waiting.program.options.wait_for and call.nr in (NR.connect, NR.getsockopt):
+        return ERESTARTSYS  # it may wait for minutes, and an interpreter runs its handlers only when it has returned
     with suppress(Failure, OSError):  # another thread has closed the socket
         if call.nr not in _NATIVELY_WAITING or waiting.program.status_flags(call, as_int(call.a0)) & os.O_NONBLOCK:
             return ERESTARTNOINTR
