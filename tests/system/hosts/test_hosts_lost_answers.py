@@ -4,6 +4,7 @@ import errno
 
 import pytest
 
+from appswitch.linux import features
 from system.service.acting import source
 
 pytestmark = pytest.mark.extended
@@ -12,7 +13,9 @@ pytestmark = pytest.mark.extended
 def test_a_restart_gets_the_first_result(hosts, actor_on, c_program):
     here, there = hosts(2)
     env = {"LOSE_ANSWER": str(here.work / "order")}
-    here.up("--node-interface", "eth0", env=env | {"LD_PRELOAD": str(c_program("lose_answer", "-shared", "-fPIC"))})
+    library = c_program("lose_answer", "-shared", "-fPIC")
+    variables = {"LD_PRELOAD": str(library), features.ENVIRONMENT: features.WAIT_KILLABLE}
+    here.up("--node-interface", "eth0", env=env | variables)
     there.up("--join", here.control("token").stdout.strip())
     actor_on(there, "app")("server = listen(80)")
     here.wait_service("app", 80)

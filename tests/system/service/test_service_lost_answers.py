@@ -1,10 +1,15 @@
-"""A call whose answer is lost after the worker has acted: its restart gets the first result, and nothing leaks."""
+"""A call whose answer is lost after the worker has acted: its restart gets the first result, and nothing leaks.
+
+A signal loses answers where the filter lacks WAIT_KILLABLE_RECV, as in programs of the previous release. With that
+flag, it does so only before Linux 6.18, and in a race that a test cannot provoke.
+"""
 
 import os
 from contextlib import closing
 
 import pytest
 
+from appswitch.linux import features
 from support.switch import Switch
 from system.service.acting import source, start_actor
 
@@ -12,14 +17,15 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.fixture(scope="module")
-def disturbed(shared_mode, appswitch_command, c_program, public):
+def disturbed(shared_mode, appswitch_command, c_program, public, request):
     """A switch whose workers lose answers on request, and the variable that names the file for those requests."""
     folder = public / f"lost-answers-{shared_mode}"
     folder.mkdir(exist_ok=True)
     folder.chmod(0o777)
     env = {"LOSE_ANSWER": os.fspath(folder / "order")}
     library = c_program("lose_answer", "-shared", "-fPIC")
-    with closing(Switch(shared_mode, appswitch_command, env | {"LD_PRELOAD": str(library)})) as switch:
+    variables = {"LD_PRELOAD": str(library), features.ENVIRONMENT: getattr(request, "param", features.WAIT_KILLABLE)}
+    with closing(Switch(shared_mode, appswitch_command, env | variables)) as switch:
         switch.up()
         yield switch, env
 
@@ -68,3 +74,20 @@ def test_after_eintr_the_listener_reports_the_connection_again(program):
     program("take(server)[0].close()")
     assert program("descriptors() - before") == 0
     assert program("read_all(client)") == ""
+
+
+with_flag = pytest.mark.parametrize("disturbed", [""], ids=["killable"], indirect=True)
+
+
+@with_flag
+def test_a_signal_fails_no_call_that_the_worker_has_received(program):
+    """This is the situation of the test above, with the default filter."""
+    program("client = call('127.0.0.1', 80); signal.siginterrupt(signal.SIGUSR1, True); server.setblocking(False)")
+    assert isinstance(program("lose('signal', 'accept', server.fileno(), None, None)"), int)
+    assert program("twice('signal', 'connect', 80)") == [0, "EISCONN"]
+    assert program("twice('signal', 'bind', 81)") == [0, "EINVAL"]
+
+
+@with_flag
+def test_the_next_worker_answers_a_call_whose_worker_has_died(program):
+    test_accept_keeps_its_connection_and_leaks_no_descriptor(program, "crash")
