@@ -75,6 +75,6 @@ def test_a_tracer_that_fails_before_it_attaches_uses_the_log(new_switch, tmp_pat
 
 
 def test_the_manager_of_a_private_network_uses_its_owners_standard_error(tmp_path):
-    env = os.environ | breaking(tmp_path, "testing.manager._stop_trees")
+    env = os.environ | breaking(tmp_path, "testing.manager._stop_trees") | {"APPSWITCH_DEBUG_PYTHON": "1"}
     code = "from appswitch.testing.manager_client import start_manager; start_manager([]).close()"
     assert ERROR in subprocess.run([sys.executable, "-c", code], env=env, capture_output=True, text=True).stderr
