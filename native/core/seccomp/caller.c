@@ -37,8 +37,6 @@ struct call call_from(Object program, Object object)
     return call;
 }
 
-Object caller_thread(const struct call *call) { return integer(call->raw.pid); }
-
 Object caller_process(const struct call *call)
 {
     Object thread = caller_thread(call), known = lookup(GET(call->program, _groups), thread);

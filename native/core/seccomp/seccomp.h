@@ -12,6 +12,7 @@ struct call {
 };
 #define ARGUMENT(call, index) ((call)->raw.data.args[index])
 #define INT_ARGUMENT(call, index) ((int)ARGUMENT(call, index))
+static inline Object caller_thread(const struct call *call) { return integer(call->raw.pid); }
 
 /* records.c: records calls for the next worker. */
 struct call_record {
@@ -35,7 +36,6 @@ static inline bool is_cancelled(int error) { return error == ENOENT || error == 
 /* caller.c: accesses the calling thread's memory and descriptors. */
 Object call_object(const struct call *);
 struct call call_from(Object program, Object object);
-Object caller_thread(const struct call *);
 Object caller_process(const struct call *);
 int caller_copy(const struct call *, int number);
 int caller_copy_socket(const struct call *, Object *cookie);
