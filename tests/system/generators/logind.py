@@ -6,7 +6,16 @@ import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
-from jeepney import DBusAddress, HeaderFields, MessageType, message_bus, new_method_return, new_signal
+from jeepney import (
+    DBusAddress,
+    HeaderFields,
+    Message,
+    MessageType,
+    message_bus,
+    new_error,
+    new_method_return,
+    new_signal,
+)
 from jeepney.io.blocking import DBusConnection, open_dbus_connection
 
 from support.modes import ORDINARY
@@ -46,12 +55,19 @@ class Logind(ExitStack):
     def new_connection(self) -> DBusConnection:
         return self.enter_context(open_dbus_connection(self.address, enable_fds=True, auth_timeout=DEADLINE))
 
-    def grant_lock(self) -> int:
-        """Answer the next request for a lock. Return a descriptor that is readable once the lock is released."""
+    def _lock_request(self) -> Message:
         while (request := self._own.receive(timeout=DEADLINE)).header.message_type != MessageType.method_call:
             pass
         assert (request.header.fields[HeaderFields.member], request.body[::3]) == ("Inhibit", ("sleep", "delay"))
         self.client = request.header.fields[HeaderFields.sender]
+        return request
+
+    def refuse_lock(self) -> None:
+        self._own.send(new_error(self._lock_request(), "org.freedesktop.DBus.Error.AccessDenied"))
+
+    def grant_lock(self) -> int:
+        """Answer the next request for a lock. Return a descriptor that is readable once the lock is released."""
+        request = self._lock_request()
         ours, theirs = os.pipe()
         self.callback(os.close, ours)
         self._own.send(new_method_return(request, "h", (theirs,)))

@@ -1,7 +1,9 @@
 """Only the worker ends a call that it has received, and it does so for everything that natively would."""
 
 import os
+import shutil
 import signal
+import subprocess
 import tempfile
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -16,7 +18,7 @@ from support import modes
 from support.program import wait_until
 from support.switch import Switch
 from system.generators.logind import Logind, is_released
-from system.generators.signalling import Signalled, pause, stopped, workers_of
+from system.generators.signalling import SOURCES, Signalled, pause, stopped, workers_of
 
 pytestmark = pytest.mark.slow
 
@@ -114,6 +116,17 @@ def test_the_next_worker_ends_a_call_that_a_killed_one_has_received(switches: Sw
     assert program.call("getsockname") == "ok"
 
 
+@one_mode
+def test_a_signal_reaches_any_of_many_waiting_threads(switches: Switches, python: str) -> None:
+    switch, count = switches(), 40
+    script = shutil.copy(SOURCES / "many_waiters.py", switch.work)
+    program = switch.run([python, "-u", script, str(count)], options=NEVER, stdin=subprocess.PIPE)
+    wait_until(lambda: switch.parked() == count, switch.describe)
+    program.stdin.write(b"\n")
+    program.stdin.flush()
+    program.wait_output(f"{count} interrupted")
+
+
 def can_be_frozen(switch: Switch, program: Signalled) -> bool:
     """Return whether the thread leaves its call without the worker, as it must for the machine's sleep."""
     with stopped(*workers_of(switch)):
@@ -158,6 +171,14 @@ def test_only_logind_can_pause_a_worker(switches: Switches, logind: Logind, pyth
     logind.announce_as_stranger()
     assert Signalled(switch, python).call("getsockname") == "ok"
     assert not is_released(lock, timeout=0)
+
+
+@one_mode
+def test_a_refused_lock_is_logged(switches: Switches, logind: Logind, python: str) -> None:
+    switch = switches(**{ADDRESS_VARIABLE: logind.address})
+    parked(switch, python, "accept", *NEVER)
+    logind.refuse_lock()
+    wait_until(lambda: "AccessDenied), so a suspend can fail" in switch.cli("logs"), switch.describe)
 
 
 @one_mode

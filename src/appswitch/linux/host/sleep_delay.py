@@ -121,6 +121,11 @@ class SleepDelay:
         kind, fields = message.header.message_type, message.header.fields
         if kind == MessageType.method_return and fields[HeaderFields.reply_serial] == self._lock_request:
             [self._lock] = message.body
+        elif kind == MessageType.error and fields[HeaderFields.reply_serial] == self._lock_request:
+            log.info(
+                "logind gives no delay lock (%s), so a suspend can fail while a program waits in accept() or connect()",
+                fields[HeaderFields.error_name],
+            )
         # The bus checks the sender only of a broadcast. Anybody can address a signal to this connection.
         elif fields.get(HeaderFields.member) == _SIGNAL and HeaderFields.destination not in fields:
             if message.body[0]:

@@ -18,7 +18,7 @@ Its state then shows nothing, so each look examines it, and the worker first mak
 import os
 import time
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -62,14 +62,8 @@ class _Process:
     processor_time: int | None = None
     #: Its parked calls, by thread.
     calls: dict[int, _Watched] = field(default_factory=dict)
+    #: Whether an examination has found a woken thread, whose changes the time does not show.
     has_woken_calls: bool = False
-    #: Whether any of its many threads may have changed since the last sweep began.
-    needs_sweep: bool = False
-
-    def take_calls(self) -> Iterable[_Watched]:
-        """Return all calls for an examination, which finds the woken ones again."""
-        self.has_woken_calls = self.needs_sweep = False
-        return self.calls.values()
 
 
 class ParkedCallWatch:
@@ -130,18 +124,16 @@ class ParkedCallWatch:
             self._sleep.watch()
         is_sweeping = bool(self._sweep)
         for pid, process in self._processes.items():
-            processor_time = waiting_threads.processor_time(pid)
-            is_due = process.has_woken_calls or processor_time != process.processor_time
-            process.processor_time = processor_time
-            if len(process.calls) <= _FEW_CALLS:
-                if is_due or process.needs_sweep:
-                    self._urgent += process.take_calls()
-                continue
-            if is_due and pid in process.calls:  # the kernel prefers the main thread for a process's signal
+            has_many = len(process.calls) > _FEW_CALLS
+            # The kernel adds up the time of all threads, which would leave little of the budget for the sweep.
+            if not (has_many and is_sweeping):
+                processor_time = waiting_threads.processor_time(pid)
+                if processor_time == process.processor_time and not process.has_woken_calls:
+                    continue
+                process.processor_time, process.has_woken_calls = processor_time, False
+                (self._sweep if has_many else self._urgent).extend(process.calls.values())
+            if has_many and pid in process.calls:  # the kernel prefers the main thread for a process's signal
                 self._urgent.append(process.calls[pid])
-            process.needs_sweep |= is_due
-            if process.needs_sweep and not is_sweeping:
-                self._sweep += process.take_calls()
 
     def _add(self, waiting: WaitingCall) -> None:
         if not waiting.done:
