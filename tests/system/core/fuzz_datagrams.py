@@ -30,13 +30,13 @@ from appswitch.model.address import pack
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.policy.party import Party
 from appswitch.model.service import PeerEndpoint, instance_number
-from appswitch.relay.other_hosts import peer_relays
+from appswitch.relay.other_hosts import peer_relays, remote_conversations
 from appswitch.relay.other_hosts.path_limits import PathLimit, _Path
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets import batches, packets
 from appswitch.relay.packets.packets import FourTuple, packed
 from appswitch.relay.relay import PACKET_BUDGET
-from appswitch.relay.udp import conntrack
+from appswitch.relay.udp import conntrack, outside
 from appswitch.table.telemetry import counters
 from appswitch.trap import core
 from support.program import DEADLINE
@@ -59,6 +59,8 @@ class History:
         self.rng = rng = random.Random(seed)
         self.folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="as-fuzz-")))
         stack.enter_context(mock.patch.object(parts, "TIMEOUT", 3600))
+        for module in (outside, remote_conversations):  # otherwise a slow playback would forget a denial sooner
+            stack.enter_context(mock.patch.object(module, "DENIAL_TTL", 3600))
         stack.enter_context(mock.patch.object(peer_relays, "check_source", self.check_source))
         stack.enter_context(mock.patch.object(conntrack, "Random", return_value=random.Random(seed)))
         if seed % 3 == 0:
