@@ -107,10 +107,11 @@ TWO_PARTS = '[one]\nrun = "DEV"\nready = "listen"\ninstances = 2\n[two]\nrun = "
     ("file", "text", "ports"),
     [
         ("Procfile", "one: DEV\ntwo: DEV", {5173, 5174}),
-        ("app.toml", f"exclusive-ports = true\n{TWO_PARTS}", {5173, 5174}),
-        ("app.toml", f"{TWO_PARTS}exclusive-ports = false", {5173}),
+        ("app.toml", TWO_PARTS, {5173, 5174}),
+        ("app.toml", f"{TWO_PARTS}exclusive-ports = false", {5173, 5174}),
+        ("app.toml", f"exclusive-ports = false\n{TWO_PARTS}", {5173}),
     ],
-    ids=["procfile", "exclusive", "shared"],
+    ids=["procfile", "default", "one-asks", "both-ask"],
 )
 def test_parts_that_want_the_same_port(folder, roots_host, python, file, text, ports):
     shop = folder("rivals", text.replace("DEV", f"{python} dev.py 5173"), file)
@@ -118,4 +119,14 @@ def test_parts_that_want_the_same_port(folder, roots_host, python, file, text, p
     shop.write(".foreman", "formation: one=2,two=1")
     errors = shop.app("up", "-d").stderr
     assert {row["port"] for row in roots_host.wait_service("rivals", count=3)} == ports
-    assert ("set exclusive-ports = true" in errors) == (len(ports) == 1)
+    assert "share its connections" not in errors
+
+
+def test_each_command_of_app_run_needs_a_port_of_its_own(folder, roots_host, python):
+    shop = folder("second")
+    shop.write("dev.py", (Path(__file__).with_name("src") / "first_free_port.py").read_text())
+    shop.app("up", "-d", "--", python, "dev.py", "5173")
+    for count in (1, 2):
+        roots_host.wait_service("second", count=count)
+        shop.start("run", "--", python, "dev.py", "5173")
+    assert {row["port"] for row in roots_host.wait_service("second", count=3)} == {5173, 5174, 5175}

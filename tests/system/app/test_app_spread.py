@@ -85,23 +85,24 @@ def test_each_host_keeps_to_its_parts_and_shows_all(hosts, folder_on):
     assert "more than once: shop/db (on a, b)" in str(lab[1].ask("status")["problems"])
 
 
-def test_ps_reports_an_exclusive_port_that_parts_hold_on_different_hosts(hosts, folder_on):
+def test_ps_reports_an_exclusive_port_that_parts_hold_on_different_hosts(hosts, folder_on, python):
     lab = cluster(hosts, 2)
-    text = 'exclusive-ports = true\n[one]\nrun = "SERVE 29400"\n[two]\nrun = "SERVE 29400"'
-    a, b = (folder_on(host, "shop", text) for host in lab)
+    run = f'run = "{python} {Path(__file__).with_name("src")}/first_free_port.py 29400 reuse"\nready = "listen"'
+    a, b = (folder_on(host, "shop", f"[one]\n{run}\n[two]\n{run}") for host in lab)
     a.app("up", "-d", "--only", "one")
-    b.app("up", "-d", "--only", "two")
+    lab[1].wait_service("shop", 29400)
+    assert "so they share its connections" in b.app("up", "-d", "--only", "two").stderr
     lab.await_same_tables(lambda rows: len(rows) == 2)
     listed = a.app("ps", "--all-hosts", "-o", "json")
     assert listed.stderr.count("shop/one on a and shop/two on b each hold port 29400") == 1
     assert [row["detail"] for row in json.loads(listed.stdout)] == ["another part also holds port 29400"] * 2
 
 
-@pytest.mark.parametrize(("value", "ports"), [('"cluster"', {29400, 29401}), ("true", {29400}), ("false", {29400})])
-def test_a_part_finds_another_hosts_port_in_use(hosts, folder_on, python, value, ports):
+@pytest.mark.parametrize(("key", "ports"), [("", {29400, 29401}), ("exclusive-ports = false", {29400})])
+def test_a_part_finds_another_hosts_port_in_use(hosts, folder_on, python, key, ports):
     lab = cluster(hosts, 2)
     run = f'run = "{python} {Path(__file__).with_name("src")}/first_free_port.py 29400"\nready = "listen"'
-    text = f"[one]\nexclusive-ports = {value}\ninstances = 1\n{run}\n[two]\n{run}"
+    text = f"{key}\n[one]\ninstances = 1\n{run}\n[two]\n{run}"
     a, b = (folder_on(host, "shop", text) for host in lab)
     a.app("up", "-d", "--only", "one")
     lab[1].wait_service("shop", 29400)
@@ -110,7 +111,7 @@ def test_a_part_finds_another_hosts_port_in_use(hosts, folder_on, python, value,
     b.app("down", "one")
     errors = b.app("up", "-d", "--only", "two").stderr
     assert {row["port"] for row in lab[1].services("shop")} == ports
-    assert errors.count('exclusive-ports = "cluster"') == (len(ports) == 1)
+    assert "share its connections" not in errors
 
 
 def test_an_absent_host_keeps_its_singleton(hosts, folder_on):

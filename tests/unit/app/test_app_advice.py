@@ -78,7 +78,8 @@ def test_only_a_needed_part_with_a_kernel_chosen_loopback_port_is_advised(load, 
 
 
 def test_an_exclusive_port_is_contested_only_by_another_part_on_another_host(load):
-    plan = load({"app.toml": '[api]\nrun = "x"\nexclusive-ports = true\n[web]\nrun = "x"\n[db]\nrun = "x"'})
+    text = 'exclusive-ports = false\n[api]\nrun = "x"\nexclusive-ports = true\n[web]\nrun = "x"\n[db]\nrun = "x"'
+    plan = load({"app.toml": text})
 
     def contested(*listeners):
         return listing.contested_ports(plan, Observation(listeners=listeners, host="a"))

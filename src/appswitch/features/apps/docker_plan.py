@@ -1,7 +1,14 @@
 """Adds a copy's own Docker to its plan, and derives the options of its proxy. This module does no I/O."""
 
 from appswitch.features.apps.file.document import EXTERNAL
-from appswitch.features.apps.plan import MANAGED_OPTION, TRANSPORT_OPTION, Part, Plan, identity_options
+from appswitch.features.apps.plan import (
+    EXCLUSIVE_OPTION,
+    MANAGED_OPTION,
+    TRANSPORT_OPTION,
+    Part,
+    Plan,
+    identity_options,
+)
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.model.apps import app_tags
 from appswitch.model.options import forwarder_tags
@@ -36,7 +43,7 @@ def proxy_options(plan: Plan) -> list[str]:
         f"--tag={app_tags.PART}={proxy_label(plan)}",
         f"--tag={'='.join(forwarder_tags.MACHINE_LOCALHOST)}",
         "--host-port=all",
-        "--exclusive-ports",
+        EXCLUSIVE_OPTION,
         MANAGED_OPTION,
         TRANSPORT_OPTION,
         *sorted(set(inherited)),

@@ -21,6 +21,8 @@ from appswitch.text.similar import similar_names
 
 #: Parts use no Unix pairs even under `up --transport unix`, so that they behave on one host as they do across hosts.
 TRANSPORT_OPTION = "--transport=no-unix"
+#: Parts and the commands of `app run` have the first of these, unless the file has `exclusive-ports = false`.
+EXCLUSIVE_OPTION, SHARING_OPTION = "--exclusive-ports", f"--tag={app_tags.SHARES_PORTS}=true"
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: The environment variables that every part gets.
 APP_VARIABLE, PART_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART"
@@ -68,11 +70,7 @@ class Part(NamedTuple):
 
     @property
     def has_exclusive_ports(self) -> bool:
-        return "--exclusive-ports" in self.options
-
-    @property
-    def is_exclusive_in_cluster(self) -> bool:
-        return f"--tag={app_tags.EXCLUSIVE_IN_CLUSTER}=true" in self.options
+        return SHARING_OPTION not in self.options
 
     @property
     def is_singleton(self) -> bool:
@@ -111,9 +109,13 @@ class Part(NamedTuple):
         return same_links and same_env and all(getattr(self, field) == getattr(other, field) for field in fields)
 
     def arguments(self) -> list[str]:
-        """Return the options of `appswitch run`. The default transport is not in `options`, so it restarts no part."""
-        has_transport = any(option.startswith("--transport=") for option in self.options)
-        return [*self.options, *link_options(self.links), *([] if has_transport else [TRANSPORT_OPTION])]
+        """Return the options of `appswitch run`. Defaults are not in `options`, so a new one restarts no part."""
+        arguments = [*self.options, *link_options(self.links)]
+        if self.has_exclusive_ports and EXCLUSIVE_OPTION not in arguments:
+            arguments.append(EXCLUSIVE_OPTION)
+        if not any(option.startswith("--transport=") for option in self.options):
+            arguments.append(TRANSPORT_OPTION)
+        return arguments
 
     def instance_arguments(self, instance: int, host: str) -> list[str]:
         """Return `arguments` with the hostname of one instance on the host of that name."""

@@ -25,7 +25,9 @@ SINGLETON = "app.singleton"
 OPTIONAL_PORTS = "app.optional-ports"
 #: Marks a part with `exclusive-ports = "cluster"`.
 EXCLUSIVE_IN_CLUSTER = "app.exclusive-in-cluster"
-KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON, OPTIONAL_PORTS, EXCLUSIVE_IN_CLUSTER)
+#: Marks a part with `exclusive-ports = false`. It shares a port with other parts that have this tag.
+SHARES_PORTS = "app.shares-ports"
+KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON, OPTIONAL_PORTS, EXCLUSIVE_IN_CLUSTER, SHARES_PORTS)
 #: The part name under which listings and policies see a command of `app run`.
 COMMAND_PART = "app-run"
 #: The process name of a runner, which is the parent of the programs that `app up` starts.

@@ -5,7 +5,7 @@ from typing import NamedTuple
 from appswitch.model.address import ANY, is_any, is_v4
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Identity
-from appswitch.model.service import Service
+from appswitch.model.service import TCP, Service
 
 
 class Claimant(NamedTuple):
@@ -16,7 +16,8 @@ class Claimant(NamedTuple):
 
     def excludes(self, other: Claimant) -> bool:
         """Return whether the two programs' sockets can conflict. Instances of one part always share."""
-        return (self.is_exclusive or other.is_exclusive) and not (self.part and self.part == other.part)
+        is_same_part = self.part == other.part and self.part not in ("", app_tags.COMMAND_PART)
+        return (self.is_exclusive or other.is_exclusive) and not is_same_part
 
 
 class PortBinding(NamedTuple):
@@ -41,12 +42,28 @@ def conflicts(new: PortBinding, held: PortBinding) -> bool:
 
 
 def conflicts_across_hosts(identity: Identity, new: PortBinding, row: Service) -> bool:
-    """Return whether a row is a different part's on another host, and either part excludes others in the cluster."""
-    part, other = app_tags.part_of(identity.name, identity.tags), app_tags.part_of(row.name, row.tags)
-    if not row.remote or row.name != identity.name or None in (part, other) or part == other:
+    """Return whether a row is a different part's on another host, and keeps the program from binding.
+
+    A row has no socket options. It is taken to allow sharing wherever the new socket asks for that, as SO_REUSEPORT
+    does, unless either part has `exclusive-ports = "cluster"`.
+    """
+    part = app_tags.part_of(identity.name, identity.tags)
+    if not row.remote or row.name != identity.name or part is None or row.part is None:
         return False
-    held = PortBinding(row.port, row.proto, row.bound, row.dual, False, False, True)  # a row has no socket options
-    return app_tags.EXCLUSIVE_IN_CLUSTER in dict((*identity.tags, *row.tags)) and conflicts(new, held)
+    own_tags, other_tags = dict(identity.tags), dict(row.tags)
+    claimant = Claimant(app_tags.SHARES_PORTS not in own_tags, part)
+    holder = Claimant(app_tags.SHARES_PORTS not in other_tags, row.part)
+    may_share = app_tags.EXCLUSIVE_IN_CLUSTER not in own_tags | other_tags
+    held = PortBinding(
+        port=row.port,
+        protocol=row.proto,
+        address=row.bound,
+        is_dual=row.dual,
+        reuses_address=may_share,
+        reuses_port=may_share,
+        is_listening=row.proto == TCP,
+    )
+    return claimant.excludes(holder) and conflicts(new, held)
 
 
 def _covers(one: PortBinding, other: PortBinding) -> bool:

@@ -5,7 +5,7 @@ worker appends a *claim* for each socket to the program's file in `state/ports/V
 there under the directory's lock. A claim counts only while a process has its socket, which is checked at each conflict.
 So a port is free the moment that it is closed, and a new worker needs no recovery.
 
-Parts with `exclusive-ports = "cluster"` also compete with the rows of other hosts. That is no lock.
+The parts of an application also compete with the rows of other hosts. That is no lock.
 """
 
 import errno

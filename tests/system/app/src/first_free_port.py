@@ -1,4 +1,4 @@
-"""first_free_port.py PORT: listens at the first free port from PORT on, as development servers do."""
+"""first_free_port.py PORT [reuse]: listens at the first free port from PORT on, as development servers do."""
 
 import itertools
 import signal
@@ -7,7 +7,7 @@ import sys
 
 for port in itertools.count(int(sys.argv[1])):
     try:
-        listener = socket.create_server(("", port))
+        listener = socket.create_server(("", port), reuse_port="reuse" in sys.argv)
     except OSError:
         continue
     signal.pause()

@@ -88,8 +88,8 @@ def _with_other_hosts(values: Values, copy: StateDir, rows: list[Row]) -> list[R
         )
     for port, holders in listing.contested_ports(plan, cluster.observed):
         warn(
-            f"{' and '.join(f'{label} on {host}' for label, host in holders)} each hold port {port}, because a port is "
-            'exclusive only within a host: set exclusive-ports = "cluster" and restart one, or change a port'
+            f"{' and '.join(f'{label} on {host}' for label, host in holders)} each hold port {port}, so they share "
+            "its connections: restart one, change a port, or set exclusive-ports = false if they are meant to share it"
         )
     record = copy.read()
     is_spread = cluster.was_seen or (record is not None and record.distributed)

@@ -32,6 +32,8 @@ from appswitch.features.apps.file.document import (
 )
 from appswitch.features.apps.plan import (
     APP_VARIABLE,
+    EXCLUSIVE_OPTION,
+    SHARING_OPTION,
     TRANSPORT_OPTION,
     Part,
     Plan,
@@ -137,6 +139,7 @@ class Planner:
         options += [f"--host-port={ports}" for ports in root.host_ports]
         options += _as_arguments(root.outbound().options())
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
+        options.append(SHARING_OPTION if source.document.options.get(_EXCLUSIVE) == ["false"] else EXCLUSIVE_OPTION)
         env = source.dotenv | source.document.env
         plan = Plan(root.host, self._file, parts, env, [*options, TRANSPORT_OPTION], application=source.name)
         return plan._replace(asks_for_docker=_asks_for_docker(source))
@@ -214,6 +217,7 @@ class Planner:
         tags += [f"{app_tags.PRIVATE}=true"] if entry.opens_privately else []
         tags += [f"{app_tags.SINGLETON}=true"] if entry.singleton else []
         tags += [f"{app_tags.EXCLUSIVE_IN_CLUSTER}=true"] if exclusive == [IN_CLUSTER] else []
+        tags += [f"{app_tags.SHARES_PORTS}=true"] if exclusive == ["false"] else []
         for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
         arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)

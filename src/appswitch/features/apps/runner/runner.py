@@ -394,13 +394,12 @@ class Runner:
     def _warn_of_shared_ports(self) -> None:
         for port, labels in warnings.shared_ports(self._observation) - self._warned:
             self._warned.add((port, labels))
-            if instance := next((inst for inst in self.all_instances() if inst.part.label in labels), None):
-                text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
-                if not instance.part.has_exclusive_ports:
-                    text += ": to refuse the second, set exclusive-ports = true"
-                    text += ', or across hosts exclusive-ports = "cluster"'
-                elif not instance.part.is_exclusive_in_cluster:
-                    text += ': to refuse the second on another host too, set exclusive-ports = "cluster"'
+            holders = (each for each in self.all_instances() if each.part.label in labels)
+            if instance := next((each for each in holders if each.part.has_exclusive_ports), None):
+                text = (
+                    f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections: change a "
+                    "port, or set exclusive-ports = false if they are meant to share it"
+                )
                 self._report(instance.part.key, instance.name, text)
 
     # starting and stopping --------------------------------------------------------------------------
