@@ -54,8 +54,8 @@ class CachedDecision(NamedTuple):
 class LocalhostUrls(Protocol):
     """Routes connections to localhost by the host in their request (`features/apps/worker/program_urls.py`)."""
 
-    def is_read(self, program: TrappedProgram, port: int, own: Reach) -> bool:
-        """Return whether every connect with the route `own` must name its host first."""
+    def may_hold(self, program: TrappedProgram, port: int, own: Reach) -> bool:
+        """Return whether `must_hold` can be true for a connect with the route `own`."""
 
     def must_hold(
         self, program: TrappedProgram, thread: int, destination: bytes, port: int, own: Decision | Translate
@@ -119,7 +119,7 @@ class Decisions:
         if isinstance(decision, Reach) and self._leads_to_wrong_node(program, destination, port, decision):
             decision = Refuse(NO_LISTENER, service=decision.instances[0].label)
         urls = self.localhost_urls if is_loopback(destination) else None
-        may_be_url = urls is not None and isinstance(decision, Reach) and urls.is_read(program, port, decision)
+        may_be_url = urls is not None and isinstance(decision, Reach) and urls.may_hold(program, port, decision)
         has_faults = self._table.has_faults()
         may_meet_fault = has_faults and self.fault_matcher.may_match(program.linked_caller, destination, port)
         if len(self._known) >= _MAX_DECISIONS:

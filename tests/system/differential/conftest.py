@@ -23,16 +23,23 @@ def player(public: Path) -> Path:
 
 
 @pytest.fixture
-def lanes(mode: Mode, switch: Switch, python: str, player: Path) -> Iterator[Lanes]:
-    native = native_lane(python, player)
+def first_ports() -> list[str]:
+    """The ports that the players bind first in each program. By default, the kernel chooses them."""
+    return []
+
+
+@pytest.fixture
+def lanes(mode: Mode, switch: Switch, python: str, player: Path, first_ports: list[str]) -> Iterator[Lanes]:
+    native = native_lane(python, player, first_ports)
+    # These players have one virtual IP, so each needs ports of its own.
     switched = {
         transport: Lane(
-            switch.command_line([python, player / "main.py"], ip=VIP, options=("--transport", transport)),
+            switch.command_line([python, player / "main.py", *own_ports], ip=VIP, options=("--transport", transport)),
             env=switch.environment(),
             cwd=switch.work,
             **mode.program_owner.popen_arguments(),
         )
-        for transport in TRANSPORTS
+        for transport, own_ports in zip(TRANSPORTS, (first_ports[::2], first_ports[1::2]), strict=True)
     }
     yield Lanes(native, switched)
     for lane in (native, *switched.values()):

@@ -61,11 +61,11 @@ class Lane:
         self._process.wait(60)
 
 
-def native_lane(python: str, player: Path) -> Lane:
+def native_lane(python: str, player: Path, arguments: list[str]) -> Lane:
     """Without AppSwitch, in a network namespace of its own whose loopback has the same address."""
     need("ip")
     unshare = [need("unshare"), "--net", *(["--user", "--map-root-user"] if os.geteuid() else [])]
-    return Lane([*unshare, "sh", "-ec", _NATIVE, "sh", python, str(player / "main.py")], env={"PATH": PATH})
+    return Lane([*unshare, "sh", "-ec", _NATIVE, "sh", python, str(player / "main.py"), *arguments], env={"PATH": PATH})
 
 
 @dataclass

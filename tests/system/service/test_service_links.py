@@ -60,7 +60,7 @@ def test_a_link_leads_to_its_program_and_any_other_host_to_the_own(actor: Start,
     assert front(f"visit('back.localhost', {port})") == "front"  # this route is now cached
     back = site(actor, "back", port, address="::1")
     for host in ("back.localhost", "acme.back.localhost"):
-        assert front(f"visit({host!r}, {port}, '127.0.0.1')") == front(f"visit({host!r}, {port})") == "back"
+        assert front(f"visit({host!r}, {port})") == front(f"visit({host!r}, {port}, '127.0.0.1')") == "back"
     assert curl(front, f"http://back.localhost:{port}") == "back"
     assert curl(back, f"http://front.localhost:{port}") == "front"
     for host in ("localhost", "127.0.0.1", "front.localhost", "other.localhost"):
@@ -69,6 +69,8 @@ def test_a_link_leads_to_its_program_and_any_other_host_to_the_own(actor: Start,
     # Only its own program's clients look local to a server.
     assert front(f"request(call('127.0.0.1', {port}), 'localhost')") == "front 127.0.0.1"
     address = back("gethostbyname('back')")
+    assert back(f"visit('front.localhost', {port}, '::1')") == "back", "it has not looked up that URL yet"
+    assert back(f"visit('front.localhost', {port})") == "front"
     assert back(f"request(call('::1', {port}), 'front.localhost')") == f"front {address}"
 
     # Many clients may connect before any of them speaks.
@@ -104,7 +106,7 @@ def test_a_delayed_connect_still_leads_to_the_host_of_its_url(shared: Switch, ac
     without_server = client(actor)
     shared.cli("fault", "add", f"--to=localhost:{port}", "--connect-delay=1ms")
     try:
-        assert own(f"visit('other.localhost', {port}, '127.0.0.1')") == "other"
+        assert own(f"visit('other.localhost', {port})") == "other"
         assert own(f"visit('localhost', {port}, '127.0.0.1')") == "slow"
         assert without_server.errno(f"call('127.0.0.1', {port})") == "ECONNREFUSED"
         assert curl(without_server, f"http://other.localhost:{port}") == "other"
@@ -119,7 +121,7 @@ def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: S
     back = client(actor, "back", f"--open={port}")
     back(f"l = listen({port})")
     own = client(actor, "own")
-    own(f"l = listen({port})")
+    own(f"l = listen({port}); gethostbyname('back.localhost')")
     for first in (b"PING\r\n", b"\0\1", b"unfinished", client_hello("localhost")):
         own(f"c = call('127.0.0.1', {port}); c.sendall({first!r})")
         assert own(f"take(l)[0].recv(4096) == {first!r}")
@@ -130,6 +132,37 @@ def test_other_protocols_reach_the_own_server_once_each(shared: Switch, actor: S
         assert own("[c.recv(64).decode(), c.send(b'hi'), s.recv(64).decode()]") == [f"hello {number}", 2, "hi"]
         assert own("peer == c.getsockname()")
     assert counter(shared, "spliced") == spliced + 1  # later connects are not held
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("may_mean_url", [False, True])
+def test_another_programs_port_leaves_the_own_localhost_exact(
+    shared: Switch, actor: Start, port: int, may_mean_url: bool
+) -> None:
+    site(actor, "back", port)
+    own = client(actor, "own")
+    own(f"l = listen({port}, backlog=1); head = b'GET / HTTP/1.1\\r\\nHost: localhost\\r\\n\\r\\n'")
+    if may_mean_url:
+        assert own(f"visit('back.localhost', {port})") == "back"
+
+    # The server accepts once, before the client has spoken.
+    spliced = counter(shared, "spliced")
+    own(f"c = call('127.0.0.1', {port}); s, _ = take(l); c.sendall(head)")
+    assert own("s.recv(4096) == head")
+    assert counter(shared, "spliced") == spliced + may_mean_url
+
+    # A full queue holds the third client back, until the server accepts.
+    for length in (1, 2):
+        own(f"c{length} = call('127.0.0.1', {port}); c{length}.sendall(head)")
+        assert own(f"queue_of(l, {length})[0]") == length
+    own(f"third, _ = begin_call('127.0.0.1', {port})")
+    assert own("select.select([], [third], [], 0)[1] == []")
+    own("take(l); select.select([], [third], [], TIMEOUT); third.settimeout(TIMEOUT)")
+    assert own("pending_error(third)") is None
+    if may_mean_url:  # the wait has not chosen the server
+        assert own("request(third, 'back.localhost')").startswith("back ")
+        own(f"long = call('127.0.0.1', {port}); long.sendall(b'GET / HTTP/1.1\\r\\nCookie: ' + b'x' * 40_000)")
+        assert own("long.recv(12).decode()") == "HTTP/1.1 431"
 
 
 @pytest.mark.security

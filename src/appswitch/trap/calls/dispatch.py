@@ -309,13 +309,18 @@ def _is_held_by_fault(connect: Connect, destination: bytes, port: int, stage: Co
 
 
 def _is_held_for_url(connect: Connect, destination: bytes, port: int, own: Decision | Translate) -> bool:
-    """Complete the connect without a server and return True, if it may be for a URL. `own` is its route otherwise."""
+    """Complete the connect without a server and return True, if it may be for a URL. `own` is its route otherwise.
+
+    While the program's own server has a full queue, the connect waits instead, as one to plain `localhost` must.
+    """
     worker = connect.worker
     program = connect.program
     urls = worker.decisions.localhost_urls
     if urls is None or connect.is_established or not urls.must_hold(program, connect.thread, destination, port, own):
         return False
     own = worker.decide(program, destination, port)  # closed listeners have been removed
+    if isinstance(own, Reach) and instances.wait_while_full(connect, own, port, reroute):
+        return True
     likely = own.instances[0] if isinstance(own, Reach) else None
     hold = partial(urls.hold, program, connect.delay_rule, has_waited=isinstance(connect, DetachedConnect))
     tcp.connect_undecided(connect, destination, port, likely, hold)

@@ -70,6 +70,24 @@ def try_trapped(
     return code
 
 
+def wait_while_full(client: Connect, reach: Reach, port: int, reroute: Reroute) -> bool:
+    """Keep a connect in progress and return True, if each instance is on this host and has a full queue.
+
+    Unlike `connect`, this never chooses the server. So it returns False too if the client can have no placeholder.
+    """
+    worker, row = client.worker, reach.instances[0]
+    if any(each.remote or not worker.listeners.is_queue_full(each.cookie) for each in reach.instances):
+        return False
+    if not worker.backlog_waiters.has_room(row.cookie):
+        return False
+    addresses = client.addresses_for(reach, port)
+    if isinstance(client, Attempt):
+        client.reach = reach
+        return held_connects.begin(client, row, addresses, reroute, interrupt=False)
+    held_connects.wait(client, reach, row, reroute)
+    return True
+
+
 def _connect_through_gate(attempt: Attempt, row: Service, addresses: ConnectionAddresses) -> bool:
     """Connect straight to the instance if it has the kernel generator, and return whether that was possible."""
     dialer = attempt.worker.gate_dialer

@@ -11,10 +11,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import libc
 from appswitch.linux.process import epoll, pidfd
-from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.view import view
 from appswitch.trap.events import NOBODY
 from appswitch.trap.program import cookie_of
@@ -25,8 +23,6 @@ from appswitch.trap.worker import Worker
 INTERVAL = 0.02
 #: The number of listeners whose queues are read at one time. The others follow after `INTERVAL`.
 _BATCH = 32
-#: An inode that was evicted is found again, by a listing of all listeners.
-_MAX_CACHED_INODES = 16_384
 #: Python's epoll returns a signed 32-bit number with each event, so only these bits of a cookie identify its listener.
 _HANDLE_MASK = 0x7FFFFFFF
 
@@ -46,17 +42,6 @@ class FullListeners:
         #: The cookies of the watched listeners, by handle. Closed ones are removed whenever the size has doubled.
         self._cookies: dict[int, int] = {}
         self._size_after_pruning = 0
-        self._inodes = BoundedDict[int, int](_MAX_CACHED_INODES)
-
-    def is_full(self, worker: Worker, cookie: int) -> bool:
-        """Return whether any worker's listener has a full queue. After an error it has not, so no port stays held."""
-        with suppress(OSError):
-            if cookie not in self._inodes:
-                self._inodes[cookie] = sock_diag.unix_listener_inodes(worker.diag).get(cookie, 0)
-            return bool(self._inodes[cookie]) and sock_diag.is_unix_queue_full(
-                worker.diag, self._inodes[cookie], cookie
-            )
-        return False
 
     def watch(self, worker: Worker, listener: Listener) -> None:
         """Watch a listener from the end of this event on, when its program has it."""
@@ -74,7 +59,7 @@ class FullListeners:
             self._prune(worker)
             handle = listener.cookie & _HANDLE_MASK
             self._cookies[handle] = listener.cookie
-            self._inodes[listener.cookie] = os.fstat(copy).st_ino
+            worker.listeners.inodes[listener.cookie] = os.fstat(copy).st_ino
             epoll.add(self._arrivals.fileno(), copy, select.EPOLLIN | select.EPOLLET, handle)
 
     def _prune(self, worker: Worker) -> None:
@@ -94,7 +79,7 @@ class FullListeners:
 
     def check(self, worker: Worker, listener: Listener) -> None:
         """Start to follow a listener if its queue is full."""
-        if listener.cookie not in worker.backlog_waiters.observed and self.is_full(worker, listener.cookie):
+        if listener.cookie not in worker.backlog_waiters.observed and worker.listeners.is_queue_full(listener.cookie):
             worker.backlog_waiters.observed.add(listener.cookie)
             self._report_full(worker, listener)
 
@@ -104,7 +89,7 @@ class FullListeners:
 
     def _read_again(self, worker: Worker, listener: Listener) -> None:
         is_ours = worker.listeners.get(listener.cookie) is listener  # it may have closed, or have a new worker
-        if is_ours and self.is_full(worker, listener.cookie):
+        if is_ours and worker.listeners.is_queue_full(listener.cookie):
             self._report_full(worker, listener)
         else:
             worker.backlog_waiters.observed.discard(listener.cookie)

@@ -172,7 +172,7 @@ class PublishedPorts:
         """Let each port of a listener ignore new clients if that `is_full`, and so are the port's other listeners."""
         for published in self._by_service.get((row.vip, row.port), ()):
             cookies = {backend.cookie for backend in self._backends(worker, published)}
-            others = (self._full_listeners.is_full(worker, cookie) for cookie in cookies - {row.cookie})
+            others = (worker.listeners.is_queue_full(cookie) for cookie in cookies - {row.cookie})
             handshake_hold.set_held(published.sock.fileno(), is_full and row.cookie in cookies and all(others))
 
     def _bind_in_own_network(self, worker: Worker, row: Service) -> None:

@@ -25,6 +25,7 @@ from itertools import islice
 from typing import Final
 
 from appswitch.channel import messages
+from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag, wrapped
@@ -61,6 +62,8 @@ _SWEEP_THRESHOLD = 128
 _MIN_SWEEP_INTERVAL = 0.1
 #: Closed listeners are dropped in batches of this size, a millisecond or two each, so that calls are served in between.
 DROP_BATCH = 16
+#: An inode that was evicted is found again, by a listing of all listeners.
+_MAX_CACHED_INODES = 16_384
 _PATH = re.compile("l/[0-9a-f]{7,}")
 
 
@@ -105,6 +108,8 @@ class Listeners:
         self._count_by_user: Counter[int] = Counter()
         self._user_counts = user_counts
         self._log_limiter = LogLimiter()
+        #: The inodes of any worker's listeners, by cookie. Reading a queue's length takes both.
+        self.inodes = BoundedDict[int, int](_MAX_CACHED_INODES)
         self._table = table
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
@@ -495,6 +500,15 @@ class Listeners:
             self._on_shutdown(listener)
         else:
             self.drop(listener)
+
+    def is_queue_full(self, cookie: int) -> bool:
+        """Return whether any worker's listener has a full queue. After an error it has not, so no client stays held."""
+        with suppress(OSError):
+            if cookie not in self.inodes:
+                self.inodes[cookie] = sock_diag.unix_listener_inodes(self._diag).get(cookie, 0)
+            inode = self.inodes[cookie]
+            return bool(inode) and sock_diag.is_unix_queue_full(self._diag, inode, cookie)
+        return False
 
     def remove_if_closed(self, row: Service) -> bool:
         """Remove the row of any worker's listener that has closed, without connecting to it. Return whether it has."""

@@ -64,9 +64,13 @@ def _serve(link: socket.socket, acts: Acts, spare: socket.socket | None) -> None
 
 
 class Play:
-    """`leave_out`: names of known differences whose steps are left out. `met`: those that would have been."""
+    """`leave_out`: names of known differences whose steps are left out. `met`: those that would have been.
 
-    def __init__(self, leave_out: list[str]) -> None:
+    The first bind() that leaves its port open takes `first_port`, which is usually that of a listener.
+    """
+
+    def __init__(self, leave_out: list[str], first_port: int = 0) -> None:
+        self.first_port = first_port
         self.leave_out = set(leave_out)
         self.met: set[str] = set()
         self.processes: dict[int, _Process] = {}
@@ -223,6 +227,8 @@ class Play:
             raise Skipped("not a port")
         self.without("over", file.over)
         self.without("rebind", port in self.used_ports)
+        if of is None:
+            port, self.first_port = self.first_port, 0
         result = process.act("bind", slot, file.family, kind, port)
         if result == 0:
             file.state, file.address = "bound", kind

@@ -5,8 +5,8 @@ the server's end until the request names a host. It only peeks. `url_delivery.py
 the worker has no further part in the connection. Anything but a URL goes to the program's own localhost.
 
 A silent client may wait for a greeting, or be a browser's spare connection that will name a URL later. So its own
-server first gets a *stand-in* connection, as in `localhost_routing.py`. If that server speaks, the two are spliced, and
-further connects to its listener are no longer held.
+server first gets a *stand-in* connection, as in `localhost_routing.py`. Unless the client then names a URL, the two
+are spliced. If that server speaks first, further connects to its listener are no longer held.
 """
 
 import _socket
@@ -85,6 +85,16 @@ def _host_of(data: bytes) -> str | None:
         return ""
 
 
+def _long_head_error(data: bytes) -> HttpError | None:
+    """Return the response to an HTTP request that may still name a host, but later than the switch reads."""
+    try:
+        opening_http.host_of(data)
+    except BadRequest as error:
+        if error.status == 431 and opening_http.begins_request(data):
+            return HttpError(error.status, str(error))
+    return None
+
+
 def _may_name_url(data: bytes) -> bool:
     return (_host_of(data) or "").endswith(url_names.SUFFIX)
 
@@ -105,19 +115,17 @@ class ProgramUrls(WorkerExtension):
         self._held: dict[_Client, None] = {}
         worker.decisions.localhost_urls = self
 
-    def is_read(self, program: TrappedProgram, port: int, own: Reach) -> bool:
-        return self._connects.is_read(program, port, own)
+    def may_hold(self, program: TrappedProgram, port: int, own: Reach) -> bool:
+        return self._connects.may_hold(program, port, own)
 
     def must_hold(
         self, program: TrappedProgram, thread: int, destination: bytes, port: int, own: Decision | Translate
     ) -> bool:
-        if destination not in (LOOPBACK4, LOOPBACK6):
+        if destination not in (LOOPBACK4, LOOPBACK6) or not self._connects.may_be_for_url(program, thread, port, own):
             return False
-        is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
-        if is_read and self._has_closed(own):
-            own = self._worker.decide(program, destination, port)
-            is_read = isinstance(own, Reach) and self._connects.is_read(program, port, own)
-        return is_read or self._connects.may_be_for_url(program, thread, port, own)
+        if not self._has_closed(own):
+            return True
+        return self._connects.may_be_for_url(program, thread, port, self._worker.decide(program, destination, port))
 
     def hold(
         self, program: TrappedProgram, delay_rule: str, fd: int, addresses: ConnectionAddresses, *, has_waited: bool
@@ -202,6 +210,10 @@ class ProgramUrls(WorkerExtension):
             host = _host_of(data)
             if host and self._to_url(client, host, data):
                 return True
+            if host == "" and (error := _long_head_error(data)):
+                self._release(client)
+                self._refused.add(client.sock, error.encode(with_body=not data.startswith(b"HEAD ")))
+                return True
         if host is not None or data == b"" or events & HANGUP:
             self._to_own(client)
             return True
@@ -246,13 +258,15 @@ class ProgramUrls(WorkerExtension):
         return True
 
     def _to_own(self, client: _Client) -> None:
-        """Give a client to its own localhost. If that has a stand-in, only a web server may see a second connection."""
+        """Give a client to its own localhost. If that has a stand-in, it may never accept a second connection."""
         worker = self._worker
         with closing(client.sock):
-            if client.stand_in is not None and not client.is_web and worker.splices is not None:
+            if client.stand_in is not None and worker.splices is not None:
                 client.sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
                 worker.splices.send(messages.Splice(client.stand_in.sock.fileno(), client.sock.fileno()))
                 worker.counters.add("spliced")
+                if client.is_web:
+                    self._connects.speaks_first.setdefault(client.stand_in.listener, False)
                 self._release(client)
                 return
             self._release(client)
