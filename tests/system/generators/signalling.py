@@ -41,10 +41,12 @@ def stopped(pid: int) -> Iterator[None]:
 class Signalled:
     """A running src/signalled.py, under a switch with one worker."""
 
-    def __init__(self, switch: Switch, python: str, *options: str, has_sa_restart: bool = False) -> None:
+    def __init__(
+        self, switch: Switch, python: str, *options: str, has_sa_restart: bool = False, handles_usr1: bool = False
+    ) -> None:
         self._switch = switch
         script = shutil.copy(SOURCES / "signalled.py", switch.work)
-        command = [python, "-IS", script, *(["restart"] if has_sa_restart else [])]
+        command = [python, "-IS", script, *(["restart"] if has_sa_restart else ["user"] if handles_usr1 else [])]
         self.program = switch.run(command, name="signalled", options=options, stdin=subprocess.PIPE)
         self.pid = self.program.pid
         self._lines = 0

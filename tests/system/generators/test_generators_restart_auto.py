@@ -1,6 +1,7 @@
 """`run --restart-calls auto` traces the programs whose calls fail after a signal that it has not foreseen."""
 
 import shutil
+import signal
 import socket
 import subprocess
 import threading
@@ -63,6 +64,17 @@ def test_a_program_is_traced_once_its_calls_have_failed(shared: GeneratorSwitch,
     assert "since a signal interrupted a call" in shared.cli("inspect", str(program.pid))
     assert "a signal interrupted a call in the program" in shared.cli("inspect", str(program.pid))
     assert "its calls are restarted from now on" in shared.cli("logs")
+
+
+def test_calls_that_fail_by_a_user_defined_signal_count_too(shared: GeneratorSwitch, python: str) -> None:
+    program = Signalled(shared, python, handles_usr1=True)
+
+    def fail_a_call() -> bool:
+        program.call("getsockname")
+        return program.signal_before_the_answer("bind", signal.SIGUSR1) == "ok"
+
+    assert not fail_a_call()
+    wait_until(fail_a_call, shared.describe)
 
 
 @pytest.mark.extended

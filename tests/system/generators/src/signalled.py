@@ -1,6 +1,6 @@
 """Makes each call that a line of its input names, with a handler for SIGALRM that lacks SA_RESTART.
 
-With the argument "restart", the handler has that flag at first.
+With the argument "restart", the handler has that flag at first. With "user", it is for SIGUSR1 instead.
 
 It prints "NAME ready", makes the call after a further line, and prints the result. Unlike Python's own functions, those
 of the C library do not repeat a call after EINTR.
@@ -101,7 +101,7 @@ CALLS = {
 if sys.argv[1:] == ["restart"]:
     libc.signal(signal.SIGALRM, libc.getpid)
 else:
-    signal.signal(signal.SIGALRM, lambda *_: None)
+    signal.signal(signal.SIGUSR1 if sys.argv[1:] == ["user"] else signal.SIGALRM, lambda *_: None)
 for line in sys.stdin:
     name = line.strip()
     function, *arguments = CALLS[name]()
