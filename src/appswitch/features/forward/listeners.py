@@ -15,6 +15,7 @@ from appswitch.features.forward.job import ForwardError, Job, PortForward
 from appswitch.gateway.splice import MAX_PIPES, prepare
 from appswitch.linux.events.acceptor import RETRY_DELAY, Acceptor
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.timers import Timer
 from appswitch.linux.sockets import sock_diag, tcp_queues
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
@@ -93,6 +94,9 @@ class ForwarderPorts:
         self._next_warning = 0.0
         #: The number of clients whose data was dropped because their user was unknown.
         self._unknown = 0
+        #: The port of the last lost message, until a warning has counted it.
+        self._unreported_port = 0
+        self._loss_timer = Timer(loop, self._report_losses)
         self._users = sorted({os.geteuid(), *job.other_users})
         self._acceptors: list[Acceptor] = []
         groups: Sequence[Sequence[int]] = job.listeners or [_open_as_program(forward) for forward in job.forwards]
@@ -114,6 +118,7 @@ class ForwarderPorts:
             acceptor.accept_pending()
             acceptor.stop()
             os.close(acceptor.fd)
+        self._report_losses()
 
     def _accept_if_possible(self) -> None:
         if self._backend.count < self._max_connections:
@@ -142,12 +147,21 @@ class ForwarderPorts:
         is_lost = owner is None and tcp_queues.unread(client) > 0  # a check for an open port loses nothing
         reset(client)
         self._unknown += is_lost
-        if (is_lost or owner is not None) and self._loop.now() >= self._next_warning:
-            self._next_warning = self._loop.now() + _WARNING_INTERVAL
-            unknown = f"that had closed before its user could be checked ({self._unknown} so far)"
-            who = unknown if is_lost else f"of user {owner}"
-            users = " and ".join(f"user {uid}" for uid in self._users)
-            self._warn(
-                f"localhost:{port} serves only {users}, so it has refused a client {who}: to admit every user of "
-                "this machine, add --any-user"
-            )
+        if is_lost:
+            self._unreported_port = port
+            self._loss_timer.start_at(self._next_warning)
+        elif owner is not None and self._loop.now() >= self._next_warning:
+            self._warn_of_refusal(port, f"of user {owner}")
+
+    def _report_losses(self) -> None:
+        if port := self._unreported_port:
+            self._unreported_port = 0
+            self._warn_of_refusal(port, f"that had closed before its user could be checked ({self._unknown} so far)")
+
+    def _warn_of_refusal(self, port: int, who: str) -> None:
+        self._next_warning = self._loop.now() + _WARNING_INTERVAL
+        users = " and ".join(f"user {uid}" for uid in self._users)
+        self._warn(
+            f"localhost:{port} serves only {users}, so it has refused a client {who}: to admit every user of "
+            "this machine, add --any-user"
+        )
