@@ -33,6 +33,8 @@ Files that outlive a switch:
     the links of a home      0.6.0                       features/sandbox/launch/lasting_home.py
     browser.json             0.9.0                       features/apps/browse/profiles.py
     a remembered command     0.9.0   COMMAND_FILE        cli/commands/app/remembered_commands.py
+    its checkout             0.10.0                      cli/commands/app/remembered_commands.py
+    a copy's link to TMPDIR  0.10.0                      features/apps/temporary_folder.py
     a sandbox's command      0.9.0                       features/apps/sandbox/store.py
     a running copy's command 0.9.0                       features/apps/state.py
     the choice of --docker   0.9.0   DOCKER_OPTION_FILE  cli/commands/app/docker.py

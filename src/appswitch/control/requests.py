@@ -299,6 +299,14 @@ class ReserveNames(ControlRequest, op="reserve_names"):
     applications: Mapping[str, str] = {}
 
 
+class ReportCheckouts(ControlRequest, op="report_checkouts"):
+    """Lists the roots of the checkouts of the caller's application with the digest `file`. The first is its own."""
+
+    file: str
+    application: str
+    roots: Sequence[str]
+
+
 # Requests of the launcher, a C version of `appswitch run` (native/launcher/requests.c). It sends each byte of a string
 # as one character.
 

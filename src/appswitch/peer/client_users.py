@@ -42,6 +42,13 @@ class ClientUsers:
         poll.register(fd, 0)  # this reports a reset, after which another user's socket may have the client's port
         return None if poll.poll(0) else uid
 
+    def inode(self, client: Endpoint, server: Endpoint) -> int:
+        """Return the inode of a client's socket, or 0 if it has closed that."""
+        try:
+            return sock_diag.tcp_inode(client, server, self._netlink)
+        except OSError:
+            return 0
+
     def release(self, fd: int, client: Endpoint, server: Endpoint) -> None:
         """End a client's `end_hold`. If it has closed, its data ends now, and not only when it repeats its FIN."""
         with suppress(OSError):  # it has been reset

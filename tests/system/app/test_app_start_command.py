@@ -3,6 +3,7 @@
 import json
 import shutil
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -52,6 +53,23 @@ def test_a_command_runs_in_all_worktrees_and_only_for_its_user(worktrees, own_ho
             assert browse(own_host, label, port, uid) == (200, f"{name}/main#1")
             assert browse(own_host, label, port, uid + 1)[0] == 404
     assert fix.ask("8000") == ["shop-fix.shop/main#1"]
+
+
+def test_a_worktree_uses_its_own_files(worktrees):
+    main, fix = worktrees("files")
+    line = f'echo "$TMPDIR" >"$1"; exec {" ".join(main.serving(3000))}'
+    shell = {"TMPDIR": str(main.path)}
+    main.app("up", "-d", "--", "sh", "-c", line, "sh", f"{main.path}/seen", env=shell)
+    assert f"now lead into {fix.path}" in fix.app("up", "-d", env=shell).stderr
+    assert (main.path / "seen").read_text() == f"{main.path}\n"
+    temporary = Path((fix.path / "seen").read_text().strip())
+    assert (temporary.parent, temporary.is_dir()) == (main.path, True)
+    assert fix.app("run", "--", "printenv", "TMPDIR").stdout == f"{temporary}\n"
+
+    fix.app("down")
+    shutil.rmtree(fix.path)
+    main.app("prune")
+    assert not temporary.exists()
 
 
 def test_up_waits_for_a_server_that_starts_after_another(own_host, folder_on):

@@ -216,6 +216,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "focus": {"file": "x"},
         "inherit_rank": {"file": "", "successor": ""},
         "give_up_names": {"file": "x"},
+        "report_checkouts": {"file": "", "application": "", "roots": []},
         "reserve_names": {"names": []},
         "hosts_running": {"name": "x"},
         "hosts": {"request": {}},

@@ -13,7 +13,7 @@ from appswitch import formats, release
 from appswitch.cli.commands.app import docker, remembered_commands
 from appswitch.control import state_homes
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import docker_status, state
+from appswitch.features.apps import docker_status, state, temporary_folder
 from appswitch.features.apps.browse.profiles import BrowserDir, all_dirs
 from appswitch.features.apps.host_ports import RememberedPorts
 from appswitch.features.apps.part_set import PartSet
@@ -56,6 +56,7 @@ _SECTION = (formats.__doc__ or "").partition("Files that outlive a switch:\n\n")
 LISTED = {line[:29].strip(): line[29:].split()[0] for line in _SECTION.splitlines()}
 VERSIONS = sorted((path.name for path in RELEASES.iterdir()), key=number)
 TESTED: set[str] = set()
+UNRELEASED: set[str] = set()
 
 
 def opens[Test: Callable[..., None]](*listed: str) -> Callable[[Test], Test]:
@@ -65,6 +66,14 @@ def opens[Test: Callable[..., None]](*listed: str) -> Callable[[Test], Test]:
     return pytest.mark.parametrize(
         "stored", [each for each in VERSIONS if number(each) >= number(first)], indirect=True
     )
+
+
+def opens_unreleased[Test: Callable[..., None]](*listed: str) -> Callable[[Test], Test]:
+    """Mark the test of formats that no release has written yet. It gets `opens` when their files are recorded."""
+    assert all(number(LISTED[name]) > number(VERSIONS[-1]) for name in listed)
+    TESTED.update(listed)
+    UNRELEASED.update(listed)
+    return lambda test: test
 
 
 class Stored:
@@ -108,7 +117,7 @@ def stored(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.M
 
 def test_every_listed_format_is_tested_with_the_files_of_every_release() -> None:
     assert LISTED.keys() == TESTED
-    assert {*LISTED.values(), release.PREVIOUS_VERSION} <= {*VERSIONS}
+    assert {*(LISTED[name] for name in TESTED - UNRELEASED), release.PREVIOUS_VERSION} <= {*VERSIONS}
     assert len(VERSIONS) >= release.NUMBER - 1
 
 
@@ -315,10 +324,20 @@ def test_the_record_of_a_browser(stored: Stored) -> None:
     assert BrowserDir.of_copy([stored.home], "shop", "/srv/shop").saved_port() == 41000
 
 
+@opens_unreleased("its checkout", "a copy's link to TMPDIR")
+def test_the_places_of_a_copys_files(tmp_path: Path) -> None:
+    fields = {"version": 1, "command": ["serve"], "checkouts": ["/srv/tool"]}
+    assert remembered_commands._decode(fields) == (("serve",), ("/srv/tool",))
+    (temporary := tmp_path / "app-1").mkdir()
+    (tmp_path / "tmp").symlink_to(temporary)
+    assert temporary_folder._existing(tmp_path) == str(temporary)
+
+
 @opens("a remembered command", "a sandbox's command", "a running copy's command")
 def test_start_commands(stored: Stored) -> None:
     shared = RememberedSetting(remembered_commands._SETTING, Path("/srv/tool/.git"), [stored.home])
-    assert shared.read(remembered_commands._decode) == stored.copy("tool").read_command() == ("sleep", "602")
+    assert shared.read(remembered_commands._decode) == (("sleep", "602"), ())
+    assert stored.copy("tool").read_command() == ("sleep", "602")
     assert ConfinementStore([stored.home]).read(Path("/srv/ann/agent")).command == ("sleep", "601")
 
 

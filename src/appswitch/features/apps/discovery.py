@@ -14,7 +14,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ListPrograms
 from appswitch.features.apps import plan, readiness, reconcile, session, state
-from appswitch.features.apps.file import loader, releases, start_command
+from appswitch.features.apps.file import git_layout, loader, releases, start_command
 from appswitch.features.apps.reconcile import Existing, Origin
 from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.linux import folder_id
@@ -108,7 +108,7 @@ def origin_for(file: Path) -> Origin:
     with suppress(OSError):
         folder = folder_id.of(file.parent)
     is_default = start_command.is_command(file) or loader.locate(file.parent) == file
-    return Origin("", folder, has_default_file=is_default, repository=str(loader.repository(file.parent)))
+    return Origin("", folder, has_default_file=is_default, repository=str(git_layout.repository(file.parent)))
 
 
 def origin_of(copy: StateDir, record: CopyRecord) -> Origin:

@@ -41,10 +41,11 @@ def _in_options(options: Iterable[str]) -> HostPorts:
 
 
 class RememberedPorts:
-    """The host ports of a repository, as `loader.repository` returns it. The methods raise SwitchError."""
+    """The host ports of a repository. The methods raise SwitchError."""
 
-    def __init__(self, repository: Path, homes: Sequence[str]) -> None:
-        self._file = RememberedSetting(_SETTING, repository, homes)
+    def __init__(self, path: Path, homes: Sequence[str], *, is_folder: bool = False) -> None:
+        """`path` is what `git_layout.repository` has returned, or with `is_folder` any folder in the repository."""
+        self._file = (RememberedSetting.around if is_folder else RememberedSetting)(_SETTING, path, homes)
 
     def read(self) -> HostPorts:
         return self._file.read(lambda fields: host_ports.parse([fields["ports"]])) or ()

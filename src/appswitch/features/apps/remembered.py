@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
+from appswitch.features.apps.file import git_layout
 from appswitch.linux import storage
 
 
@@ -20,7 +21,7 @@ class SettingKind(NamedTuple):
 
 
 class RememberedSetting:
-    """The file of one setting of a repository, as `loader.repository` returns that. The methods raise SwitchError.
+    """The file of one setting of a repository, as `git_layout.repository` returns that. The methods raise SwitchError.
 
     With `subfolder`, a path relative to a worktree's root, the setting is that folder's alone. The file stays in the
     first of the state `homes` that has it.
@@ -32,12 +33,29 @@ class RememberedSetting:
         name = hashlib.sha256(os.fsencode("\0".join(self._owner.values()))).hexdigest()[:16]
         self._paths = [Path(home, setting.directory, f"{name}.json") for home in homes]
         self._path = next(filter(os.path.exists, self._paths), self._paths[0])
+        #: The same setting under an earlier release's key. It counts until the next `write`.
+        self._earlier: RememberedSetting | None = None
+
+    @classmethod
+    def around(
+        cls, setting: SettingKind, folder: Path, homes: Sequence[str], *, is_per_folder: bool = False
+    ) -> RememberedSetting:
+        """Return the setting of the repository around a folder, or with `is_per_folder` that of the folder in it."""
+        current, earlier = (
+            cls(setting, place.common_dir, homes, "/".join(place.subfolder.parts) if is_per_folder else "")
+            for place in (git_layout.outer_place(folder), git_layout.place_in_stored_files(folder))
+        )
+        if earlier._paths != current._paths and earlier.exists():
+            current._earlier = earlier
+        return current
 
     def exists(self) -> bool:
-        return os.path.exists(self._path)
+        return self._earlier is not None or os.path.exists(self._path)
 
     def read[Value](self, decode: Callable[[Any], Value]) -> Value | None:
         """Return what `decode` makes of the stored fields, or None if nothing is remembered."""
+        if self._earlier is not None:
+            return self._earlier.read(decode)
         if not self.exists():
             return None
         try:
@@ -60,3 +78,6 @@ class RememberedSetting:
                 f"cannot remember {self._setting.subject} in {self._path.parent} ({error.strerror}): fix that, or set "
                 "XDG_STATE_HOME to a folder that you can write to"
             ) from None
+        if self._earlier is not None:
+            self._earlier.write(None)
+            self._earlier = None

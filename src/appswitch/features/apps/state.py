@@ -18,7 +18,7 @@ from typing import NamedTuple
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import plan
+from appswitch.features.apps import plan, temporary_folder
 from appswitch.features.apps.file import start_command
 from appswitch.features.apps.reconcile import Origin
 from appswitch.features.apps.status import InstanceStatus
@@ -208,10 +208,11 @@ def copies(run_dir: RunDir, home: str) -> list[tuple[StateDir, CopyRecord]]:
 
 
 def prune(run_dir: RunDir, home: str) -> None:
-    """Remove the logs of copies that have ended and whose file is gone, such as those of deleted worktrees."""
+    """Remove the logs and the TMPDIR of copies that have ended and whose file is gone, as in a deleted worktree."""
     for state, record in copies(run_dir, home):
         is_over = record.ended or not record.is_of_this_boot
         if is_over and not start_command.file_exists(record.file) and (lock := state.lock()) is not None:
+            temporary_folder.remove(state.path)
             shutil.rmtree(state.path, ignore_errors=True)
             os.close(lock)
 

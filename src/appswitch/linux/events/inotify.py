@@ -11,8 +11,10 @@ ATTRIB = 0x4
 CLOSE_WRITE = 0x8
 MOVED_TO = 0x80
 CREATE = 0x100
+DELETE = 0x200
 MOVE_SELF = 0x800
 DONT_FOLLOW = 0x2000000
+IS_DIR = 0x40000000
 _QUEUE_OVERFLOW = 0x4000
 _EVENT = struct.Struct("=iIII")  # struct inotify_event: watch, mask, cookie, length of the name
 _READ_SIZE = 65536
@@ -47,7 +49,12 @@ def watches_about(instance: int, wanted: bytes) -> set[int] | None:
 
 def concerns(instance: int, names: Collection[bytes]) -> bool:
     """Read a batch of events, and return whether one is about a file with one of these names, or some were lost."""
-    return any(mask & _QUEUE_OVERFLOW or name in names for mask, name in events(os.read(instance, _READ_SIZE)))
+    return any(mask & _QUEUE_OVERFLOW or name in names for mask, name in read_events(instance))
+
+
+def read_events(instance: int) -> Iterator[tuple[int, bytes]]:
+    """Read a batch of events, as `events` yields them."""
+    return events(os.read(instance, _READ_SIZE))
 
 
 def events(data: bytes) -> Iterator[tuple[int, bytes]]:

@@ -280,6 +280,12 @@ def tcp_owner(
     return _number(body, _UID) if _shows_uid(body) else (closed or {}).get(_number(body, _COOKIE))
 
 
+def tcp_inode(local: tuple[bytes, int], peer: tuple[bytes, int], netlink: socket.socket) -> int:
+    """Return the inode of the socket with exactly these endpoints, or 0 if no process has it open."""
+    body = _receiver(local, peer, netlink=netlink)
+    return _number(body, _INODE) if body and _peer(body) == peer else 0
+
+
 def has_only_fin_left(local: tuple[bytes, int], peer: tuple[bytes, int], netlink: socket.socket) -> bool:
     """Return whether the socket with these endpoints has ended its stream, and all but its FIN is acknowledged."""
     body = _receiver(local, peer, netlink=netlink)

@@ -35,6 +35,7 @@ class RankedCopy:
     `runner` identifies the process that restarts them, if there is one. With `forwards`, all of its TCP ports are
     wanted at the host's loopback: `forwarded` has the name of the program behind each, and `taken` says why the others
     are not available. `has_page_notice` is true once its output has said that its page uses plain `localhost`.
+    `checkouts` has the roots of the checkouts of its `application`, starting with its own (`folder_routing.py`).
     """
 
     uid: int
@@ -46,6 +47,8 @@ class RankedCopy:
     forwarded: dict[int, str] = field(default_factory=dict)
     taken: dict[int, str] = field(default_factory=dict)
     has_page_notice: bool = False
+    application: str = ""
+    checkouts: list[str] = field(default_factory=list)
 
     @property
     def key(self) -> CopyKey:
@@ -176,6 +179,8 @@ class FocusState:
                 forwarded=dict(copy["forwarded"]),
                 taken=dict(copy["taken"]),
                 has_page_notice=copy["has_page_notice"],
+                application=copy.get("application", ""),  # the previous release stores neither
+                checkouts=list(copy.get("checkouts", ())),
             )
             for copy in document["copies"]
         ]

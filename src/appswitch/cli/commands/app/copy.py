@@ -18,7 +18,7 @@ from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import discovery, readiness, reconcile, session
+from appswitch.features.apps import discovery, readiness, reconcile, session, temporary_folder
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.file import document, env_files, loader, releases, start_command
 from appswitch.features.apps.plan import APP_VARIABLE, OPTIONAL_PORTS_VARIABLE, Plan
@@ -35,6 +35,11 @@ _INHERITED_FILE = re.compile(r"/dev/stdin$|/dev/fd/|/proc/")
 def environment() -> dict[str, str]:
     """Return the environment that this command inherited, as strings."""
     return {os.fsdecode(name): os.fsdecode(value) for name, value in confine.inherited_environment().items()}
+
+
+def environment_in(plan: Plan, copy: StateDir) -> dict[str, str]:
+    """Return `environment` for the programs of a copy, which may have its own TMPDIR. Raises SwitchError."""
+    return temporary_folder.environment(plan, copy.path, environment())
 
 
 def load(values: Values) -> Plan:

@@ -13,7 +13,7 @@ from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import docker_plan, docker_status
-from appswitch.features.apps.file import loader, releases
+from appswitch.features.apps.file import git_layout, loader, releases
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.remembered import RememberedSetting, SettingKind
 from appswitch.features.apps.state import StateDir
@@ -168,7 +168,7 @@ def _listed(record: Record, objects: dict[str, list[Document]]) -> str:
 def _checkout(folder: Path) -> GitCheckout:
     if releases.link_in(folder):  # each release may be a clone of its own
         return GitCheckout(folder)
-    if worktree := loader.linked_worktree(folder):
+    if worktree := git_layout.linked_worktree(folder):
         return GitCheckout(worktree[0], worktree[1].resolve(), worktree[2])
     root = next((each for each in (folder, *folder.parents) if os.path.isdir(each / ".git")), None)
     return (
@@ -188,8 +188,8 @@ def _uses_docker(plan: Plan) -> bool:
 
 def _read_choice(values: Values, plan: Plan) -> bool | None:
     """Return what is remembered. That follows a repository which has moved, or its copies would share their data."""
-    repository, homes = loader.repository(Path(plan.file).parent), switches.state_homes(values)
-    setting = RememberedSetting(_SETTING, repository, homes)
+    repository, homes = git_layout.repository(Path(plan.file).parent), switches.state_homes(values)
+    setting = RememberedSetting.around(_SETTING, Path(plan.file).parent, homes)
     if not setting.exists():
         for former in (RememberedSetting(_SETTING, path, homes) for path in identity.former_places(repository, homes)):
             if (choice := former.read(_decode)) is not None:
@@ -200,11 +200,11 @@ def _read_choice(values: Values, plan: Plan) -> bool | None:
 
 
 def _write_choice(values: Values, plan: Plan, choice: bool | None) -> None:
-    repository, homes = loader.repository(Path(plan.file).parent), switches.state_homes(values)
+    repository, homes = git_layout.repository(Path(plan.file).parent), switches.state_homes(values)
     for former in identity.former_places(repository, homes) if choice is None else ():
         RememberedSetting(_SETTING, former, homes).write(None)
     fields = None if choice is None else {"version": formats.DOCKER_OPTION_FILE, "docker": choice}
-    RememberedSetting(_SETTING, repository, homes).write(fields)
+    RememberedSetting.around(_SETTING, Path(plan.file).parent, homes).write(fields)
 
 
 def _decode(fields: Any) -> bool:

@@ -14,7 +14,6 @@ from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ForgetPorts
-from appswitch.features.apps.file import loader
 from appswitch.features.apps.host_ports import RememberedPorts, added, in_use
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.state import StateDir
@@ -49,7 +48,7 @@ def follow_move(values: Values, plan: Plan, former_repository: str) -> Plan:
 
 
 def _remembered(values: Values, plan: Plan) -> RememberedPorts:
-    return RememberedPorts(loader.repository(Path(plan.file).parent), switches.state_homes(values))
+    return RememberedPorts(Path(plan.file).parent, switches.state_homes(values), is_folder=True)
 
 
 def prepare_up(values: Values, plan: Plan, copy: StateDir) -> None:

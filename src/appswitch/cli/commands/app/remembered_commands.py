@@ -4,9 +4,10 @@ A command is remembered for one folder in all worktrees of a repository. A confi
 the settings of its sandbox, because its programs can rewrite the files that tell its repository.
 """
 
+import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from appswitch import formats
 from appswitch.cli.commands.app import switches
@@ -14,13 +15,20 @@ from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import discovery, reconcile
 from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.file import loader, releases, start_command
+from appswitch.features.apps.file import checkout_paths, git_layout, loader, releases, start_command
 from appswitch.features.apps.remembered import RememberedSetting, SettingKind
 from appswitch.features.apps.sandbox.store import Confinement, ConfinementStore
 
 _SETTING = SettingKind(
     "commands", "the start command", "give it again with `appswitch app up -- CMD`, or use --forget-command"
 )
+
+
+class _SharedCommand(NamedTuple):
+    """A repository's command. `checkouts` has the spellings of the root in which it was given, if that is stored."""
+
+    words: Sequence[str]
+    checkouts: Sequence[str]
 
 
 class RememberedCommands:
@@ -42,20 +50,30 @@ class RememberedCommands:
 
     def read(self, folder: Path) -> Sequence[str]:
         """Return the words of a folder's command, or none. A folder that leaves its sandbox prefers the shared one."""
-        shared = None if self.stays_confined(folder) else self._shared(folder).read(_decode)
+        shared = self._read_shared(folder)
+        if shared and shared.words:
+            return _for_checkout(shared, folder)
         confinement = self._confinement(folder)
-        return shared or (confinement.command if confinement else ())
+        return confinement.command if confinement else ()
+
+    def is_translated(self, folder: Path) -> bool:
+        """Return whether `read` has replaced paths into another checkout."""
+        shared = self._read_shared(folder)
+        return shared is not None and _for_checkout(shared, folder) != shared.words
+
+    def _read_shared(self, folder: Path) -> _SharedCommand | None:
+        return None if self.stays_confined(folder) else self._shared(folder).read(_decode)
 
     def write(self, folder: Path, words: Sequence[str]) -> None:
         """Replace a folder's command, or without any words forget it."""
         if (confinement := self._confinement(folder)) is not None:
             self._confinements.write(confinement._replace(command=words), _link_to(folder))
         else:
-            self._shared(folder).write({"version": formats.COMMAND_FILE, "command": list(words)} if words else None)
+            fields = {"version": formats.COMMAND_FILE, "command": list(words), "checkouts": _spellings_of_root(folder)}
+            self._shared(folder).write(fields if words else None)
 
     def _shared(self, folder: Path) -> RememberedSetting:
-        folder = _link_to(folder) or folder
-        return RememberedSetting(_SETTING, loader.repository(folder), self._homes, loader.subfolder(folder))
+        return RememberedSetting.around(_SETTING, _link_to(folder) or folder, self._homes, is_per_folder=True)
 
     def _confinement(self, folder: Path) -> Confinement | None:
         store, real, link = self._confinements, releases.real(folder), _link_to(folder)
@@ -68,10 +86,29 @@ def _link_to(folder: Path) -> Path | None:
     return folder if releases.link_in(folder) else releases.find_link(folder)
 
 
-def _decode(fields: Any) -> Sequence[str]:
+def _spellings_of_root(folder: Path) -> list[str]:
+    """Return the root of a folder's checkout, and the shell's path to it, which may have links."""
+    if _link_to(folder) or not git_layout.places(folder):
+        return []
+    root, typed = git_layout.root_of(folder), Path(os.environ.get("PWD", "/"))
+    aliases = (each for each in (typed, *typed.parents) if each.is_absolute() and releases.real(each) == root)
+    return list(dict.fromkeys(map(str, (root, *aliases))))
+
+
+def _for_checkout(command: _SharedCommand, folder: Path) -> Sequence[str]:
+    """Return a command's words for the checkout around `folder`. If its origin is not stored, any other may be it."""
+    if _link_to(folder):
+        return command.words
+    own, *others = map(str, git_layout.checkout_roots(folder))
+    if own in command.checkouts:
+        return command.words
+    return tuple(checkout_paths.translate(command.words, command.checkouts or others, own, others))
+
+
+def _decode(fields: Any) -> _SharedCommand:
     if fields["version"] != formats.COMMAND_FILE:
         raise ValueError("it has another version")
-    return start_command.decode(fields["command"])
+    return _SharedCommand(start_command.decode(fields["command"]), start_command.decode(fields.get("checkouts", [])))
 
 
 def choose(

@@ -166,7 +166,7 @@ class StartRequest:
                 start=self.keys,
                 restart=self._restart,
                 spares_others=self._spares_others,
-                env=app_copy.environment(),
+                env=app_copy.environment_in(self.plan, self.state),
                 distributed=self._distributed,
                 follow=follow,
                 linger=linger,

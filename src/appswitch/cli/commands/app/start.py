@@ -175,7 +175,7 @@ def run(values: Values, command: list[str]) -> int:
         placement, plan, keys, options, distributed=distributed, for_command=True, env_files=env_files
     )
     variables = plan.env | {APP_VARIABLE: plan.name} | _switch_variable(plan, run_dir)
-    launch = plan.launch(plan.options, _command_folder(plan), app_copy.environment(), variables)
+    launch = plan.launch(plan.options, _command_folder(plan), app_copy.environment_in(plan, placement.state), variables)
     argv = run_command(run_dir, launch.options, command)
     env = launch.env
     if plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release

@@ -12,7 +12,7 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReserveNames
-from appswitch.features.apps import discovery, readiness, state
+from appswitch.features.apps import checkout_reports, discovery, readiness, state
 from appswitch.features.apps.discovery import Copy
 from appswitch.features.apps.plan import Plan
 from appswitch.launch import confine
@@ -61,6 +61,7 @@ def ensure(values: Values, plan: Plan, own: Sequence[Copy], others: Sequence[Cop
     usable = (copy.run_dir.path for copy, record in (*running, *neighbors) if not discovery.is_cut_off(copy, record))
     with find_or_start_switch(next(usable, values.one("--run-dir"))) as switch:
         _report_names(switch.run_dir, plan)
+        checkout_reports.report(switch.run_dir, plan)
         return switch.run_dir
 
 

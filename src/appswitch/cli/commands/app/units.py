@@ -28,6 +28,7 @@ from appswitch.features.apps.file.document import EXTERNAL, ONCE
 from appswitch.features.apps.plan import Part, Plan, identity_options
 from appswitch.features.apps.readiness import Observation
 from appswitch.features.apps.runner import dependencies, polling
+from appswitch.features.apps.state import StateDir
 from appswitch.linux import storage
 from appswitch.model.options.host_ports import show as show_ports
 from appswitch.text.number import whole
@@ -185,7 +186,8 @@ def exec_part(values: Values, args: list[str]) -> int:
         open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
         options = [*part.instance_arguments(number, host), *open_options]
         command = args[1:] or part.command
-    launch = plan.launch(options, part.folder, app_copy.environment(), plan.variables(part, number, host))
+    copy = own[0][0] if own else StateDir(run_dir, plan.name, paths.user_state(os.environ))
+    launch = plan.launch(options, part.folder, app_copy.environment_in(plan, copy), plan.variables(part, number, host))
     app_copy.create_folders(plan, keys)
     os.chdir(launch.folder)
     become(run_command(run_dir, launch.options, command), launch.env)

@@ -17,7 +17,7 @@ from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps import status
-from appswitch.features.apps.file import loader, releases, start_command
+from appswitch.features.apps.file import git_layout, loader, releases, start_command
 from appswitch.features.apps.file.reading import display_path
 from appswitch.features.apps.plan import Plan
 from appswitch.text.similar import similar_names
@@ -133,7 +133,7 @@ def announce(values: Values, target: UpTarget, plan: Plan) -> None:
         text += f" in {place}"
     if file := loader.find_file(folder):
         text += f" instead of {display_path(file)}"
-    scope = "this folder" if plan.sandbox or loader.repository(folder) == folder else "all worktrees"
+    scope = "this folder" if plan.sandbox or git_layout.repository(folder) == folder else "all worktrees"
     if target.command:
         text += f" (once it has started, it is remembered for {scope} until `{FORGET.name}`)"
     elif commands.has(folder):
@@ -141,6 +141,8 @@ def announce(values: Values, target: UpTarget, plan: Plan) -> None:
     else:
         text += " (not remembered, so give it again after `app down`)"
     print_stderr(text)
+    if not target.command and commands.is_translated(folder):
+        print_stderr(f"the command's paths into another checkout now lead into {git_layout.root_of(folder)}")
 
 
 def on_started(values: Values, request: StartRequest) -> None:

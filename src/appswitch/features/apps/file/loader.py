@@ -18,6 +18,7 @@ from appswitch.features.apps.file import (
     copy_variables,
     env_files,
     foreman_options,
+    git_layout,
     implied_command,
     procfile,
     releases,
@@ -203,62 +204,29 @@ def search_folders(start: Path) -> list[Path]:
 
 
 def checkout(folder: Path) -> Checkout:
-    """Derive a folder's names from git's own files (gitrepository-layout(5)), so that git need not be installed."""
+    """Derive a folder's names from its place in a repository."""
     if link := releases.link_in(folder):  # the name must be the same in each release
         return Checkout(_application_name(link.parent.name if link == folder else folder.name))
-    if (worktree := linked_worktree(folder)) is None:
+    if (worktree := git_layout.linked_worktree(folder)) is None:
         return Checkout(_application_name(folder.name))
     root, git_dir, common_dir = worktree
     is_bare = not common_dir.name.startswith(".")
     repository = common_dir.name.removesuffix(".git") if is_bare else common_dir.parent.name
-    # Git appends a number when several worktrees have the same folder name.
-    numbered = re.fullmatch(rf"{re.escape(root.name)}\d+", git_dir.name)
+    # Git appends a number when several worktrees have the same folder name, in which it replaces spaces and the like.
+    numbered = re.fullmatch(rf"{re.escape(_letters_and_digits(root.name))}\d+", _letters_and_digits(git_dir.name))
     name = _application_name(repository if root == folder else folder.name)
     return Checkout(name, _dns_label(git_dir if numbered else root))
 
 
-def linked_worktree(folder: Path) -> tuple[Path, Path, Path] | None:
-    """Return the root, the git directory and the repository's git directory of the worktree around `folder`, if any."""
-    for root in (folder, *folder.parents):
-        if os.path.isdir(root / ".git"):
-            break
-        with suppress(OSError, ValueError):  # no checkout here, or a submodule, which may lie in a worktree
-            git_dir = root / _first_line(root / ".git").removeprefix("gitdir:").strip()
-            return root, git_dir, (git_dir / _first_line(git_dir / "commondir")).resolve()
-    return None
-
-
 def _worktree_warning(folder: Path) -> str | None:
     """Return a warning if `folder` is in a linked worktree that lacks env files of the main checkout."""
-    if (worktree := linked_worktree(folder)) is None or worktree[2].name != ".git":
+    if (worktree := git_layout.linked_worktree(folder)) is None or worktree[2].name != ".git":
         return None
     return env_files.missing_in_worktree(folder, worktree[2].parent / folder.relative_to(worktree[0]))
 
 
-def repository(folder: Path) -> Path:
-    """Return the git directory that all worktrees of the folder's repository share, or else the folder."""
-    if releases.link_in(folder):  # each release may be a clone of its own
-        return folder
-    if worktree := linked_worktree(folder):
-        return worktree[2]
-    git_dirs = (root / ".git" for root in (folder, *folder.parents))
-    return next((git_dir.resolve() for git_dir in git_dirs if os.path.isdir(git_dir)), folder)
-
-
-def subfolder(folder: Path) -> str:
-    """Return the path of a folder below the root of its worktree of `repository`, or "" if it is that root."""
-    if releases.link_in(folder):
-        return ""
-    if worktree := linked_worktree(folder):
-        root = worktree[0]
-    else:
-        root = next((each for each in (folder, *folder.parents) if os.path.isdir(each / ".git")), folder)
-    return "" if root == folder else str(folder.relative_to(root))
-
-
-def _first_line(path: Path) -> str:
-    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-        return os.fsdecode(file.readline(8192)).strip()
+def _letters_and_digits(name: str) -> str:
+    return re.sub(r"[\W_]+", "", name)
 
 
 def _dns_label(path: Path) -> str:

@@ -31,6 +31,7 @@ import socket
 import time
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from appswitch import previous_release, release
 from appswitch.channel import runner_socket
@@ -38,6 +39,8 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import access, leftovers, logs
+from appswitch.features.apps.checkout_reports import CheckoutWatch
+from appswitch.features.apps.file import git_layout
 from appswitch.features.apps.logs import LogLine
 from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.reconcile import Origin
@@ -118,6 +121,14 @@ class _Server:
         if plan.sandbox:
             self._listen_to_sandbox(plan.digest)
         self._handle_signals()
+        if git_layout.places(Path(plan.file).parent):
+            try:
+                CheckoutWatch(self._loop, state.run_dir, plan)
+            except OSError as error:
+                self._warning = (
+                    f"until the next `appswitch app up`, localhost may lead from a new worktree to {plan.name}, "
+                    f"because its repository cannot be watched ({error.strerror}): raise fs.inotify.max_user_instances"
+                )
 
     def run(self) -> None:
         runner, deadline = self._runner, None

@@ -41,6 +41,7 @@ class Applications(SupervisorExtension):
         dispatcher.on(requests.SetFocus, self._focus.handle)
         dispatcher.on(requests.InheritRank, self._focus.inherit_rank)
         dispatcher.on(requests.ReserveNames, self._focus.reserve_names)
+        dispatcher.on(requests.ReportCheckouts, self._focus.report_checkouts)
         dispatcher.forked(requests.ForgetPorts, app_query.forget_ports)
         dispatcher.forked(requests.CheckNamespace, app_query.is_unconfined)
         dispatcher.query(requests.GetApp, app_query.application)

@@ -15,13 +15,13 @@ from functools import partial
 
 from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import InheritRank, ReserveNames, SetFocus
+from appswitch.control.requests import InheritRank, ReportCheckouts, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
 from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
-from appswitch.model.apps import app_tags, page_routing
+from appswitch.model.apps import app_tags, folder_routing, page_routing
 from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, Rank, RankedCopy
 from appswitch.model.apps.url_names import NameOwner, UrlNames
 from appswitch.model.identity import Refusal, check_name
@@ -41,6 +41,8 @@ log = logging.getLogger("appswitch.supervisor")
 _RETRY_DELAY = 1.0
 _MAX_DIGEST_LENGTH = 64
 _MAX_NAME_LENGTH = 253
+#: The maximum total length of the paths in a report of checkouts, and the maximum number of reports that wait.
+_MAX_CHECKOUTS_LENGTH, _MAX_WAITING_REPORTS = 1 << 17, 256
 
 
 class Focus:
@@ -60,6 +62,8 @@ class Focus:
         self._runners: dict[CopyKey, int] = {}
         #: The ranks that copies which are about to start take over from those that they replace.
         self._inherited = BoundedDict[CopyKey, Rank](MAX_REMEMBERED)
+        #: The application and the checkouts of copies that have no program yet.
+        self._checkouts = BoundedDict[CopyKey, tuple[str, list[str]]](_MAX_WAITING_REPORTS)
         #: Reports new listeners, while a copy forwards its ports.
         self._watcher: changes.Watcher | None = None
         #: The number of changes that have not taken effect yet, and how many of them still block their ports.
@@ -104,6 +108,18 @@ class Focus:
         applications = {check_name(name): application[:_MAX_NAME_LENGTH] for name, application in reported}
         self._state.remember_applications(client.uid, applications)
         self.update()
+        self._context.control.reply(client, {"ok": True})
+
+    def report_checkouts(self, client: ControlClient, request: ReportCheckouts) -> None:
+        if sum(len(root) + 1 for root in request.roots) + len(request.application) > _MAX_CHECKOUTS_LENGTH:
+            raise SwitchError("the repository has too many worktrees: remove some, or run `git worktree prune`")
+        key = client.uid, request.file[:_MAX_DIGEST_LENGTH]
+        report = folder_routing.as_text(request.application), list(map(folder_routing.as_text, request.roots))
+        copy = self._state.find(key)
+        if copy is None or (copy.application, copy.checkouts) != report:
+            self._checkouts[key] = report
+            if copy is not None:
+                self.update()
         self._context.control.reply(client, {"ok": True})
 
     def check_url(self, entry: ProgramEntry) -> list[str]:
@@ -207,6 +223,9 @@ class Focus:
             if managed and key not in self._runners:
                 with suppress(OSError):  # it has exited
                     self._watch_runner(copy, *procfs.stat_numbers(managed[-1].pid, procfs.STAT_PARENT))
+        for copy in state.copies:
+            if (report := self._checkouts.pop(copy.key, None)) is not None:
+                copy.application, copy.checkouts = report
         return members
 
     def _update_urls(self, table: Table) -> None:
