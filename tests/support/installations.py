@@ -12,7 +12,7 @@ from pathlib import Path
 from support.modes import Person
 from support.upgrading import install
 
-_LIBRARIES = ("_cffi_backend", "cryptography", "dotenv", "h11", "idna", "jeepney", "lmdb", "msgpack")
+_LIBRARIES = ("_cffi_backend", "cryptography", "dotenv", "h11", "hpack", "idna", "jeepney", "lmdb", "msgpack")
 _LIBRARY_FOLDER = os.path.relpath(sysconfig.get_path("stdlib"), sys.base_prefix)
 _OTHER_VERSION = "raise SystemExit('another version was loaded')\n"
 _COMMAND = """#!{python} -P

@@ -32,6 +32,8 @@ SWITCH_MODULES = (
     "lmdb",
     # The delay of the machine's sleep.
     "jeepney",
+    # HTTP/2 at an opened port.
+    "hpack",
     # The router.
     "_asyncio",
     "_cffi_backend",

@@ -148,6 +148,7 @@ def _to_journal(path: str, level: int, entry: str) -> None:
 def configure(path: str, level: int) -> None:
     """Log to standard error, which may be the file at `path` or a rotated version of it."""
     logging.basicConfig(handlers=[LogHandler(path if is_ours(path) else None)], level=level)
+    logging.getLogger("hpack").setLevel(logging.WARNING)  # it would log the headers of requests, with their secrets
 
 
 def is_ours(path: str) -> bool:

@@ -1,14 +1,19 @@
-"""Requests to plain localhost that name a copy's page in Origin or Referer, sent by raw clients."""
+"""Requests to plain localhost that name a copy's page in Origin or Referer, and HTTP/2 at a copy's URL."""
 
+import importlib.util
 import json
 import select
+import shutil
 import socket
 import time
+from pathlib import Path
 
 import pytest
 
 from appswitch.features.apps.worker.waiting_clients import HEAD_PAUSE
-from support import modes
+from appswitch.model.apps.opening_http2 import PROMPT
+from support import http2, modes
+from support.command import python_for_everybody
 from support.needs import need, sandboxes
 from support.program import wait_until
 from support.released import Versions, use
@@ -31,6 +36,7 @@ SHOP = """
 """
 BLOG = '[web]\nrun = "SERVER web:3000 web:4000"\nopen = [3000, 4000]'
 START = b"GET / HTTP/1.1\r\nHost: localhost\r\n"
+NAVIGATE, CROSS_SITE = "Sec-Fetch-Mode: navigate", "Sec-Fetch-Site: cross-site"
 NOTICE = "a page of this copy uses localhost"
 DENY_FIX = """
 default = "allow"
@@ -46,8 +52,9 @@ def origin(label):
 
 
 def answer(sock):
-    """The body of a successful response, or else the status and the body."""
+    """The body of a successful response, or else the status and the target of a redirect or the body."""
     head, _, body = sock.recv(65536).decode().partition("\r\n\r\n")
+    body = head.partition("\r\nLocation: ")[2].partition("\r\n")[0] or body
     return body if " 200 " in head else f"{head.split()[1]} {body}"
 
 
@@ -75,8 +82,10 @@ def test_a_pages_requests_go_to_its_copy(new_laptop):
     shop, fix = two_copies(laptop)
     page, referer = origin("fix-shop"), "Referer: http://acme.fix-shop.localhost:3000/cart"
 
-    assert (ask(laptop), ask(laptop, origin("other")), ask(laptop, "Origin: null")) == ("shop",) * 3
-    assert ask(laptop, referer, "Sec-Fetch-Mode: navigate") == ask(laptop, referer, "Accept: text/html") == "shop"
+    assert ask(laptop) == ask(laptop, origin("other")) == ask(laptop, NAVIGATE, "Sec-Fetch-Site: none") == "shop"
+    assert ask(laptop, NAVIGATE, CROSS_SITE, "Referer: https://example.com/") == "shop"
+    for refusal in (ask(laptop, CROSS_SITE), ask(laptop, CROSS_SITE, NAVIGATE), ask(laptop, "Origin: null")):
+        assert (refusal[:3], "`appswitch app browse`" in refusal) == ("409", True)
     assert ask(laptop, page, host="shop.localhost") == "shop"
     assert notices(fix) == []
 
@@ -84,8 +93,12 @@ def test_a_pages_requests_go_to_its_copy(new_laptop):
     assert ask(laptop, "Referer: http://shop.localhost:3000/", page.upper()) == "fix.shop"
     assert ask(laptop, page, host="[::1]", address="::1") == ask(laptop, page, host="127.0.0.1") == "fix.shop"
     assert ask(laptop, page, line="OPTIONS / HTTP/1.1") == ask(laptop, page, line="GET / HTTP/1.0") == "fix.shop"
+    form = ask(laptop, page, NAVIGATE, line="POST /Cart?id=1 HTTP/1.1")
+    assert form == "307 http://fix-shop.localhost:9000/Cart?id=1"
     [notice] = wait_until(lambda: notices(fix), lambda: "the notice")
     assert ("`appswitch app browse`" in notice, notices(shop)) == (True, [])
+
+    assert ask(laptop, origin("shop"), NAVIGATE) == "shop"  # localhost leads there anyway
 
     # A page's connections stay with its copy when the focus moves.
     websocket, plain = laptop.connect(9000), laptop.connect(9000)
@@ -109,16 +122,22 @@ def test_a_pages_requests_go_to_its_copy(new_laptop):
     wait_until(lambda: len(notices(fix)) == len(earlier) + 1, lambda: f"a new notice: {notices(fix)}")
 
 
-def test_the_rest_of_a_head_is_awaited_only_where_it_matters(new_laptop):
+def test_heads_and_http2_are_awaited_only_where_they_matter(new_laptop):
     laptop = new_laptop(modes.MODES[1])
     laptop.host.up("--workers", "1")
-    laptop.folder("shop", SHOP).app("up", "-d")
+    grpc = install_grpc(laptop)
+    text = f'{SHOP}[greeter]\nrun = "SERVER http2:9003"\nopen = 9003\n'
+    text += f'[grpc]\nrun = "{" ".join(grpc)} serve 50051"\nopen = 50051'
+    shop = laptop.folder("shop", text)
+    shop.app("up", "-d")
     assert ask(laptop) == "shop"
+    assert laptop.say(9001, http2.OPENING) == f"shop {http2.OPENING.decode()}"
     started = time.monotonic()
     assert laptop.say(9001, START) == f"shop {START.decode()}"
     assert "close" not in laptop.say(9001, START + b"Sec-Fetch-Site: cross-site\r\n\r\n")
     assert time.monotonic() - started < HEAD_PAUSE
-    laptop.folder("fix", SHOP).app("up", "-d", "--as", "fix.shop")
+    fix = laptop.folder("fix", text)
+    fix.app("up", "-d", "--as", "fix.shop")
 
     def in_pieces(*pieces):
         with laptop.connect(9000) as sock:
@@ -132,27 +151,84 @@ def test_the_rest_of_a_head_is_awaited_only_where_it_matters(new_laptop):
     page = f"{origin('fix-shop')}\r\n".encode()
     assert in_pieces(*(bytes([byte]) for byte in START + page + b"\r\n")) == "fix.shop"
     assert in_pieces(START, b"Referer: http://shop.localhost/\r\n", page, b"\r\n") == "fix.shop"
-    assert in_pieces(START, page, b"Sec-Fetch-Mode: navigate\r\n\r\n") == "shop"
+    assert in_pieces(START, page, b"Sec-Fetch-Mode: navigate\r\n\r\n").startswith("307")
     cookie = "Cookie: " + "x" * 40_000
-    assert (ask(laptop, origin("fix-shop"), cookie), ask(laptop, cookie)) == ("fix.shop", "shop")
+    assert (ask(laptop, origin("fix-shop"), cookie), ask(laptop, cookie)[:3]) == ("fix.shop", "409")
 
-    # A request that hides its page is made the last of its connection, and keeps its body.
-    hidden = START + b"Sec-Fetch-Site: cross-site\r\n"
-    with laptop.connect(9001) as sock:
-        sock.sendall(hidden + b"Connection: keep-alive\r\n\r\nbody")
-        sock.shutdown(socket.SHUT_WR)
-        assert sock.makefile("rb").read().replace(b"shop ", b"") == hidden + b"Connection: close\r\n\r\nbody"
+    # A browser's request that follows the focus is made the last of its connection, and keeps its body.
+    def assert_is_last(head):
+        with laptop.connect(9001) as sock:
+            sock.sendall(head + b"Connection: keep-alive\r\n\r\nbody")
+            sock.shutdown(socket.SHUT_WR)
+            assert sock.makefile("rb").read().replace(b"shop ", b"") == head + b"Connection: close\r\n\r\nbody"
 
-    # Clients that never end their head are served too, and other protocols do not wait.
+    assert_is_last(START + b"Sec-Fetch-Site: none\r\n")
+
+    # Clients that never end their head are refused, and other protocols do not wait.
     paused, closed = laptop.connect(9001), laptop.connect(9001)
     paused.sendall(START)
     started = time.monotonic()
     closed.sendall(START)
     closed.shutdown(socket.SHUT_WR)
-    assert (closed.recv(100), laptop.say(9001, b"\0")) == (b"shop " + START, "shop \0")
+    assert (answer(closed)[:3], laptop.say(9001, b"\0")) == ("409", "shop \0")
     assert laptop.say(9001, b"GET / HTTP/1.0\r\n\r\n").startswith("shop GET")
     assert time.monotonic() - started < HEAD_PAUSE
-    assert paused.recv(100) == b"shop " + START
+    assert answer(paused)[:3] == "409"
+
+    check_http2(laptop)
+    check_a_late_client_of_http2(laptop, shop)
+    assert call(laptop, grpc, "fix-shop.localhost", "shop.localhost", "localhost") == ["fix.shop", "shop", "shop"]
+
+    # A stopped copy's URL and pages do not fall to the one that is left.
+    fix.app("down")
+    wait_until(lambda: "not running" in ask(laptop, origin("fix-shop")), lambda: "the end of the copy")
+    refusal, plain = call(laptop, grpc, "fix-shop.localhost", "localhost")
+    assert (refusal.split()[0], "AppSwitch: No program is open" in refusal, plain) == ("UNAVAILABLE", True, "shop")
+    assert_is_last(START + f"{CROSS_SITE}\r\n".encode())
+
+
+def install_grpc(laptop):
+    """Return the command of src/grpc_peer.py, which is copied with its libraries to where every user can read it."""
+    base = laptop.host.base
+    shutil.copytree(Path(importlib.util.find_spec("grpc").origin).parent, base / "grpc")
+    shutil.copy(importlib.util.find_spec("typing_extensions").origin, base)
+    return [python_for_everybody(), shutil.copy(Path(__file__).with_name("src") / "grpc_peer.py", base)]
+
+
+def call(laptop, grpc, *hosts):
+    client = laptop.host.start([*grpc, "call", "50051", *hosts], "grpc", modes.ORDINARY)
+    assert client.wait() == 0, client
+    return client.output().splitlines()
+
+
+def check_http2(laptop):
+    def echo(sock, data):
+        """Send the rest, and return the copy's name and all that it has got."""
+        sock.sendall(data)
+        sock.shutdown(socket.SHUT_WR)
+        name, _, rest = sock.makefile("rb").read().partition(b" ")
+        return name.decode(), rest.replace(name + b" ", b"")
+
+    for host, name in (("fix-shop.localhost:9001", "fix.shop"), ("localhost", "shop"), ("example.com", "shop")):
+        data = http2.OPENING + http2.request(host)
+        assert echo(laptop.connect(9001), data) == (name, data)
+
+    # This client waits for SETTINGS, and then for an upgrade. The server must not see its acknowledgement.
+    waiting, request = laptop.connect(9001), http2.request("fix-shop.localhost")
+    waiting.sendall(http2.OPENING)
+    assert waiting.recv(100) == PROMPT
+    laptop.host.cli("up", "--upgrade")
+    assert echo(waiting, http2.ACK + request) == ("fix.shop", http2.OPENING + request)
+
+
+def check_a_late_client_of_http2(laptop, focused):
+    """The focused server greets the stand-in of a silent client, which must still be free to name another copy."""
+    with laptop.connect(9003) as late:
+        ended = focused.path / "ended"
+        wait_until(lambda: ended.exists() or select.select([late], [], [], 0)[0], lambda: "the end of the stand-in")
+        late.sendall(http2.OPENING + http2.request("fix-shop.localhost"))
+        late.shutdown(socket.SHUT_WR)
+        assert late.makefile("rb").read().startswith(PROMPT + b"fix.shop ")
 
 
 @pytest.mark.not_in("restart", reason="it starts a new switch itself, which learns the copies from the next `app up`")
@@ -240,6 +316,7 @@ def test_a_confined_copy_answers_for_localhost_only_with_the_focus(new_laptop):
     _, fix = two_copies(laptop, "--sandbox", "--read", laptop.server.split()[-1])
     refusal = ask(laptop, origin("fix-shop"))
     assert (refusal[:3], "`appswitch app browse`" in refusal) == ("403", True)
+    assert ask(laptop, origin("fix-shop"), NAVIGATE) == refusal
     assert ask(laptop, host="fix-shop.localhost") == "fix.shop"
     wait_until(lambda: notices(fix), lambda: "the notice")
     fix.app("focus")

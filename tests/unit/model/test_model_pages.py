@@ -8,12 +8,13 @@ from appswitch.model.apps import focus, opening_http
 from appswitch.model.apps.focus import FocusState, RankedCopy
 from appswitch.model.apps.opening import Opening
 from appswitch.model.apps.opening_http import MAX_HEAD
-from appswitch.model.apps.page_requests import Page, RequestHead, closing_head, read_head
-from appswitch.model.apps.page_routing import PageRoutes
+from appswitch.model.apps.page_requests import Page, closing_head, read_head
+from appswitch.model.apps.page_routing import PageRoutes, Unplaced
 from appswitch.model.apps.url_names import NameOwner, url_host
 
 FIX = Page("fix-shop.localhost", 8000)
 ORIGIN, REFERER = "Origin: http://fix-shop.localhost:8000", "Referer: http://fix-shop.localhost:8000/cart?a=b"
+CROSS_SITE, NAVIGATE = "Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"
 ANN, BOB = 1000, 1001
 
 
@@ -48,7 +49,8 @@ def request(*headers, method="GET", newline="\r\n"):
     ],
 )
 def test_the_page_of_a_request(headers, page):
-    assert read_head(request(*headers)) == RequestHead(page, is_final=True)
+    head = read_head(request(*headers))
+    assert (head.page, head.is_final, head.navigates_to) == (page, True, "")
 
 
 @pytest.mark.security
@@ -63,29 +65,74 @@ def test_the_page_of_a_request(headers, page):
         ("POST", [ORIGIN, "Accept: text/html,*/*"]),
     ],
 )
-def test_a_navigation_has_no_page(method, headers):
-    assert read_head(request(headers[0], method=method)).page == FIX
-    assert read_head(request(*headers, method=method)).page is None
+def test_a_navigation_is_told_from_other_requests(method, headers):
+    assert not read_head(request(headers[0], method=method)).navigates_to
+    head = read_head(request(*headers, method=method))
+    assert (head.page, head.navigates_to) == (FIX, "/")
 
 
-def test_a_request_that_hides_its_page_can_be_made_the_last_of_its_connection():
-    cross_site, style_sheet = "Sec-Fetch-Site: cross-site", "Referer: http://localhost:5173/main.css"
-    assert all(read_head(request(cross_site, header)).hides_page for header in ("Origin: null", style_sheet))
-    others = [REFERER, "Origin: https://example.com", "Upgrade: websocket", "Sec-Fetch-Mode: navigate"]
-    assert not any(read_head(request(cross_site, header)).hides_page for header in others)
-    assert not read_head(request("Sec-Fetch-Site: same-origin")).hides_page
-    assert not read_head(request(cross_site)[:-2]).hides_page
-    for headers in (["Connection: keep-alive", cross_site], [cross_site, "connection: keep-alive"], [cross_site]):
+@pytest.mark.security
+@pytest.mark.parametrize(
+    ("target", "kept"),
+    [
+        (b"/Cart?id=A%20b", "/Cart?id=A%20b"),
+        (b"/\xc3\xb6\x7f\r", "/%C3%B6%7F%0D"),
+        (b"http://localhost:9000/cart", "/cart"),
+        (b"@example.com/", "/"),
+        (b".example.com", "/"),
+    ],
+)
+def test_the_target_of_a_navigation_cannot_change_the_host_of_its_redirect(target, kept):
+    assert read_head(request(NAVIGATE).replace(b" / ", b" %s " % target)).navigates_to == kept
+
+
+def test_only_a_windows_get_can_be_repeated_by_a_link():
+    window, frame = "Sec-Fetch-Dest: document", "Sec-Fetch-Dest: iframe"
+    requests = request(window), request(window, method="POST"), request(frame), request()
+    assert [read_head(each).is_link for each in requests] == [True, False, False, False]
+
+
+@pytest.mark.parametrize(
+    ("headers", "hides_page"),
+    [
+        ([CROSS_SITE], True),
+        ([CROSS_SITE, NAVIGATE, "Origin: null"], True),
+        (["Origin: null", "Upgrade: websocket"], True),
+        ([CROSS_SITE, "Referer: http://localhost:5173/"], True),  # a style sheet
+        ([CROSS_SITE, "Referer: http://localhost:5173/", NAVIGATE], False),  # it has returned from another site
+        ([CROSS_SITE, "Referer: http://127.0.0.1:8000/"], False),
+        ([CROSS_SITE, "Referer: https://example.com/", NAVIGATE], False),
+        ([CROSS_SITE, "Origin: https://example.com"], False),
+        ([CROSS_SITE, REFERER], False),
+        (["Sec-Fetch-Site: none", NAVIGATE], False),
+        (["Sec-Fetch-Site: same-site"], False),
+        (["Sec-Fetch-Site: same-origin", "Origin: null"], False),
+        ([], False),
+    ],
+)
+def test_which_requests_hide_their_page(headers, hides_page):
+    assert read_head(request(*headers)).hides_page == hides_page
+
+
+def test_a_browsers_request_can_be_made_the_last_of_its_connection():
+    requests = request(CROSS_SITE), request(CROSS_SITE)[:-2], request(CROSS_SITE, "Upgrade: websocket"), request()
+    assert [read_head(each).may_be_reused for each in requests] == [True, False, False, False]
+    for headers in (["Connection: keep-alive", CROSS_SITE], [CROSS_SITE, "connection: keep-alive"], [CROSS_SITE]):
         head = request(*headers)
-        assert closing_head(head + b"\nConnection: body") == (len(head), request(cross_site, "Connection: close"))
+        assert closing_head(head + b"\nConnection: body") == (len(head), request(CROSS_SITE, "Connection: close"))
 
 
 def test_only_complete_lines_within_the_limit_count():
-    assert read_head(request(ORIGIN)[:-4]) == RequestHead(None, is_final=False)
-    assert read_head(request(ORIGIN)[:-2]) == RequestHead(FIX, is_final=False)
+    def read(data):
+        head = read_head(data)
+        return head.page, head.is_final, head.hides_page
+
+    assert read(request(ORIGIN)[:-4]) == (None, False, True)
+    assert read(request(ORIGIN)[:-2]) == (FIX, False, False)
     cookie = "Cookie: " + "x" * MAX_HEAD
-    assert read_head(request(ORIGIN, cookie)) == RequestHead(FIX, is_final=True)
-    assert read_head(request(cookie, ORIGIN)) == RequestHead(None, is_final=True)
+    assert read(request(ORIGIN, cookie)) == (FIX, True, False)
+    assert read(request(cookie, ORIGIN)) == (None, True, True)
+    assert read(request("Sec-Fetch-Site: same-origin", cookie)) == (None, True, False)
 
 
 def test_a_final_result_does_not_depend_on_how_bytes_arrive():
@@ -169,6 +216,7 @@ def test_copies_of_unknown_applications_are_related_by_their_names_or_by_the_pag
 def test_the_rest_of_a_head_is_awaited_whenever_it_can_matter():
     random = Random(3)
     names = ["shop", "fix.shop", "mine", "blog"]
+    unread = read_head(request()[:-2])
     for _ in range(500):
         running = random.sample(names, random.randint(0, 3))
         copies = [copy(name, *random.sample([8000, 9000], random.randint(0, 2))) for name in running]
@@ -176,8 +224,33 @@ def test_the_rest_of_a_head_is_awaited_whenever_it_can_matter():
         routes, winner = PageRoutes(state), state.winners().get((ANN, 9000))
         found = [routes.route(Page(url_host(name), 8000), 9000, ANN) for name in names]
         assert routes.depends_on_page(9000, ANN) or all(each is None or each.copy is winner for each in found)
+        assert routes.depends_on_page(9000, ANN) or routes.unplaced(unread, 9000, ANN) is Unplaced.SERVE
     alone = state_of(copy("shop", 9000), copy("blog", 4000), shop=["shop"], blog=["blog"])
     assert not PageRoutes(alone).depends_on_page(9000, ANN)
+
+
+@pytest.mark.parametrize(
+    ("others", "hidden", "typed"),
+    [
+        ([copy("fix.shop", 9000)], Unplaced.REFUSE, Unplaced.SERVE_ONCE),
+        ([copy("fix.shop", 8000)], Unplaced.REFUSE, Unplaced.SERVE_ONCE),
+        ([copy("blog", 9000)], Unplaced.REFUSE, Unplaced.SERVE_ONCE),
+        ([copy("blog", 4000)], Unplaced.SERVE_ONCE, Unplaced.SERVE),
+        ([copy("bobs.shop", 9000, uid=BOB)], Unplaced.SERVE_ONCE, Unplaced.SERVE),
+        ([], Unplaced.SERVE_ONCE, Unplaced.SERVE),
+    ],
+)
+def test_a_request_that_hides_its_page_is_refused_while_copies_compete(others, hidden, typed):
+    routes = PageRoutes(state_of(copy("shop", 9000), *others, shop=["shop", "fix.shop"], blog=["blog"]))
+    heads = [read_head(request(*headers)) for headers in ([CROSS_SITE], ["Sec-Fetch-Site: none"], [])]
+    assert [routes.unplaced(head, 9000, ANN) for head in heads] == [hidden, typed, Unplaced.SERVE]
+    assert routes.knows_other_copy(9000, ANN)
+
+
+def test_a_single_copy_gets_every_request_unchanged():
+    routes = PageRoutes(state_of(copy("shop", 9000), copy("bobs", 9000, uid=BOB), shop=["shop"]))
+    assert routes.unplaced(read_head(request(CROSS_SITE)), 9000, ANN) is Unplaced.SERVE
+    assert not routes.knows_other_copy(9000, ANN)
 
 
 def test_stopped_copies_are_forgotten_first(monkeypatch):

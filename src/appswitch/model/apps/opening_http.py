@@ -23,9 +23,11 @@ MAX_LISTED = 50
 #: The module `html` escapes the same characters, but its tables would take 0.5 MiB in every switch.
 _ENTITIES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "'": "&#x27;"})
 _REASONS = {
+    307: "Temporary Redirect",
     400: "Bad Request",
     403: "Forbidden",
     404: "Not Found",
+    409: "Conflict",
     431: "Request Header Fields Too Large",
     503: "Service Unavailable",
 }
@@ -73,9 +75,15 @@ def host_of(data: bytes) -> str | None:
 def _normalize(value: bytes | None) -> str:
     if value is None:
         raise NoHost("The request has no Host header: send one, such as NAME.localhost.")
-    if (authority := _AUTHORITY.fullmatch(value.strip(b" \t\r").lower())) is None:
+    if (host := host_in(value)) is None:
         raise BadRequest("The request's Host header is invalid: send NAME.localhost.")
-    return authority[1].decode("ascii").removesuffix(".")
+    return host
+
+
+def host_in(authority: bytes) -> str | None:
+    """Return the lower-case host of `HOST[:PORT]` without a trailing dot, or None if it is invalid."""
+    found = _AUTHORITY.fullmatch(authority.strip(b" \t\r").lower())
+    return found[1].decode("ascii").removesuffix(".") if found else None
 
 
 def begins_request(data: bytes) -> bool:
@@ -97,17 +105,20 @@ def is_local(host: str) -> bool:
 
 
 class HttpError(NamedTuple):
-    """An error response. With `urls`, even if there are none, it is an HTML page, which ends with the `advice`."""
+    """An error, or a redirect to `location`. With `urls`, even none, it is an HTML page that ends with `advice`."""
 
     status: int
     text: str
     urls: Sequence[str] | None = None
     advice: str = ""
+    location: str = ""
 
     def encode(self, *, with_body: bool = True) -> bytes:
-        body = (f"AppSwitch: {self.text}\n" if self.urls is None else _page(self.text, self.urls, self.advice)).encode()
+        body = (f"AppSwitch: {self.text}\n" if self.urls is None else _page(self, self.urls)).encode()
+        location = f"Location: {self.location}\r\n" if self.location else ""
         head = (
             f"HTTP/1.1 {self.status} {_REASONS[self.status]}\r\n"
+            f"{location}"
             f"Content-Type: text/{'plain' if self.urls is None else 'html'}; charset=utf-8\r\n"
             "Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'\r\n"
             "X-Content-Type-Options: nosniff\r\n"
@@ -118,15 +129,16 @@ class HttpError(NamedTuple):
         return head.encode() + (body if with_body else b"")
 
 
-def _page(text: str, urls: Sequence[str], advice: str) -> str:
+def _page(error: HttpError, urls: Sequence[str]) -> str:
     """Return an HTML page with so little markup that it can also be read in a terminal."""
     items = "".join(f'<li><a href="{url}">{url}</a>\n' for url in map(_escape, urls))
+    title = _REASONS[error.status].lower()
     return (
-        '<!DOCTYPE html><html lang="en"><title>AppSwitch: not found</title>\n'
+        f'<!DOCTYPE html><html lang="en"><title>AppSwitch: {title}</title>\n'
         "<style>html{color-scheme:light dark;font:17px/1.7 system-ui;max-width:40em;margin:12vh auto}</style>\n"
-        f"<h1>Not found</h1>\n<p>AppSwitch: {_escape(text)}\n"
+        f"<h1>{title.capitalize()}</h1>\n<p>AppSwitch: {_escape(error.text)}\n"
         + (f"<ul>\n{items}</ul>\n" if items else "")
-        + (f"<p>{_escape(advice)}\n" if advice else "")
+        + (f"<p>{_escape(error.advice)}\n" if error.advice else "")
     )
 
 
@@ -161,6 +173,20 @@ def page_lacks_port(name: str, port: int) -> HttpError:
 def page_is_confined(name: str) -> HttpError:
     advice = "use `appswitch app browse`, or give it the focus with `appswitch app focus`"
     return HttpError(403, f"A page of {name} has made this request, but a confined copy cannot be localhost: {advice}.")
+
+
+def to_own_copy(name: str, url: str) -> HttpError:
+    """Return a redirect that keeps the request's method and body."""
+    return HttpError(307, f"A page of {name} has made this request, so it belongs to that copy's URL.", location=url)
+
+
+def page_is_unknown(name: str, link: str | None) -> HttpError:
+    """Return the refusal of a request that hides its page. `link` repeats it from this page, which `name` then gets."""
+    text = "Several copies are running, and this request does not say which copy's page has made it."
+    if link:
+        text += f" If it is meant for {name}, continue here:"
+    advice = "Run `appswitch app browse` in a copy's folder. That opens a window whose localhost is that copy's."
+    return HttpError(409, text, [link] if link else [], advice)
 
 
 def not_listening(name: str, ports: Iterable[int]) -> HttpError:

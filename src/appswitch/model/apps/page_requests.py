@@ -1,17 +1,16 @@
-"""Finds the *page* for which a browser makes a request: the URL below `.localhost` in its Origin or Referer header.
-
-A navigation has no page, even in a frame. Its response gets the origin of plain `localhost`, and so could read what
-the browser has stored for the copy that has the focus.
-"""
+"""Finds the *page* for which a browser makes a request: the URL below `.localhost` in its Origin or Referer header."""
 
 import re
 from typing import NamedTuple
 
-from appswitch.model.apps.opening_http import MAX_HEAD
+from appswitch.model.apps.opening_http import MAX_HEAD, host_in
 
 _END = re.compile(rb"\n\r?\n")
 _CONNECTION = re.compile(rb"\nconnection:[^\n]*", re.IGNORECASE)
 _PAGE_URL = re.compile(rb"(https?)://([0-9a-z_.-]{1,245}\.localhost)\.?(?::([0-9]{1,5}))?(?:[/?#].*)?", re.DOTALL)
+_URL_AUTHORITY = re.compile(rb"https?://([^/?#]*)")
+_TARGET = re.compile(rb"[^ ]+ (?:https?://[^/ ]*)?(/[^ ]*)")
+_UNPRINTABLE = re.compile(rb"[^!-~]")
 _DEFAULT_PORTS = {b"http": 80, b"https": 443}
 #: The values of Sec-Fetch-Dest whose response becomes a document.
 _DOCUMENTS = {b"document", b"iframe", b"frame", b"fencedframe", b"embed", b"object"}
@@ -25,30 +24,39 @@ class Page(NamedTuple):
 
 
 class RequestHead(NamedTuple):
-    """What the head of a request says so far. Once `is_final` is true, more bytes do not change it.
+    """What the head of a request says so far. Once `is_final` is true, more bytes do not change it."""
 
-    `hides_page` is true for the complete head of a request that a page of another site has made without naming itself.
-    """
-
-    page: Page | None
-    is_final: bool
+    page: Page | None = None
+    is_final: bool = True
+    #: A page of another site may have made the request without naming itself, or in a header that has not been read.
     hides_page: bool = False
+    #: The head is complete, and its sender is a browser that may use the connection for another page's request.
+    may_be_reused: bool = False
+    #: The path and query of a navigation, which is a request whose response becomes a document. Otherwise it is "".
+    navigates_to: str = ""
+    #: It is a navigation of a whole window by GET, so a link can repeat it.
+    is_link: bool = False
 
 
 def read_head(data: bytes) -> RequestHead:
     """Read the complete header lines among the first MAX_HEAD bytes of an HTTP/1 request."""
     is_full, data = len(data) >= MAX_HEAD, data[:MAX_HEAD].lstrip(b"\r\n")
     end = _END.search(data)
-    request_line, *lines = data[: end.start() if end else max(data.rfind(b"\n"), 0)].lower().split(b"\n")
+    request_line, *lines = data[: end.start() if end else max(data.rfind(b"\n"), 0)].split(b"\n")
     headers: dict[bytes, bytes] = {}
     for line in lines:
-        name, _, value = line.partition(b":")
+        name, _, value = line.lower().partition(b":")
         headers.setdefault(name, value.strip(b" \t\r"))
-    is_final = is_full or end is not None
-    if _is_navigation(request_line, headers):
-        return RequestHead(None, is_final)
-    page = _page(headers)
-    return RequestHead(page, is_final, hides_page=page is None and end is not None and _may_be_from_page(headers))
+    is_navigation = _is_navigation(request_line, headers)
+    source = _source(headers, is_navigation=is_navigation)
+    return RequestHead(
+        page=_page(source),
+        is_final=is_full or end is not None,
+        hides_page=not source and _may_be_cross_site(headers, is_complete=end is not None),
+        may_be_reused=end is not None and b"sec-fetch-site" in headers and b"upgrade" not in headers,
+        navigates_to=_target(request_line) if is_navigation else "",
+        is_link=request_line.startswith(b"GET ") and headers.get(b"sec-fetch-dest") == b"document",
+    )
 
 
 def closing_head(data: bytes) -> tuple[int, bytes]:
@@ -65,20 +73,38 @@ def _is_navigation(request_line: bytes, headers: dict[bytes, bytes]) -> bool:
         return True
     if b"sec-fetch-mode" in headers:
         return headers[b"sec-fetch-mode"].endswith(b"navigate")
-    is_from_script = b"origin" in headers and not request_line.startswith(b"post ")  # a form sends Origin too
+    is_from_script = b"origin" in headers and not request_line.startswith(b"POST ")  # a form sends Origin too
     return headers.get(b"accept", b"").startswith(b"text/html") and not is_from_script
 
 
-def _may_be_from_page(headers: dict[bytes, bytes]) -> bool:
-    """Return whether a browser has made a request for an unknown site. A Referer may only be that of a style sheet."""
-    is_anonymous = headers.get(b"origin", b"null") == b"null"
-    return is_anonymous and headers.get(b"sec-fetch-site") == b"cross-site" and b"upgrade" not in headers
+def _source(headers: dict[bytes, bytes], *, is_navigation: bool) -> bytes:
+    """Return the URL of the page that has made a request, or b"" if the request names none.
+
+    Referer counts if Origin is missing or is `null`, as it is after a redirect. But if a cross-site request has its own
+    host there, that is the URL of a style sheet, which any page may have loaded.
+    """
+    if (origin := headers.get(b"origin", b"null")) != b"null":
+        return origin
+    referer = headers.get(b"referer", b"")
+    if not is_navigation and headers.get(b"sec-fetch-site") == b"cross-site" and (url := _URL_AUTHORITY.match(referer)):
+        return b"" if host_in(url[1]) == host_in(headers.get(b"host", b"")) else referer
+    return referer
 
 
-def _page(headers: dict[bytes, bytes]) -> Page | None:
-    """Return the page in Origin, or in Referer if Origin is missing or is `null`, as it is after a redirect."""
-    origin = headers.get(b"origin", b"null")
-    url = _PAGE_URL.fullmatch(headers.get(b"referer", b"") if origin == b"null" else origin)
-    if url is None:
+def _may_be_cross_site(headers: dict[bytes, bytes], *, is_complete: bool) -> bool:
+    """Return whether a page of another site may have made a request. A WebSocket may have only `Origin: null`."""
+    if b"sec-fetch-site" in headers:
+        return headers[b"sec-fetch-site"] == b"cross-site"
+    return b"origin" in headers or not is_complete
+
+
+def _page(source: bytes) -> Page | None:
+    if (url := _PAGE_URL.fullmatch(source)) is None:
         return None
     return Page(url[2].decode("ascii"), int(url[3]) if url[3] else _DEFAULT_PORTS[url[1]])
+
+
+def _target(request_line: bytes) -> str:
+    """Return the path and query of a request, in a form that is safe after a host in a Location header."""
+    target = found[1] if (found := _TARGET.match(request_line)) else b"/"
+    return _UNPRINTABLE.sub(lambda byte: b"%%%02X" % byte[0][0], target).decode("ascii")

@@ -1,13 +1,14 @@
 """Decides where a page's request to plain `localhost` goes, if the page belongs to one of the client's own copies.
 
 It goes to that copy, if the copy has a claim to the port. Otherwise it follows the focus, but never to another copy of
-the same application.
+the same application. A request that hides its page is refused while it could be that of another running copy.
 """
 
+from enum import Enum, auto
 from typing import NamedTuple
 
 from appswitch.model.apps.focus import FocusState, RankedCopy
-from appswitch.model.apps.page_requests import Page
+from appswitch.model.apps.page_requests import Page, RequestHead
 from appswitch.model.apps.url_names import SUFFIX, url_label
 
 
@@ -16,6 +17,15 @@ class PageRoute(NamedTuple):
 
     name: str
     copy: RankedCopy | None
+
+
+class Unplaced(Enum):
+    """What becomes of a request to plain `localhost` that no page leads away from the focus."""
+
+    SERVE = auto()
+    #: It is served, but as the last of its connection, because only a connection's first request is routed.
+    SERVE_ONCE = auto()
+    REFUSE = auto()
 
 
 class PageRoutes:
@@ -54,6 +64,32 @@ class PageRoutes:
         others = (application for name, application in applications.items() if name not in winner.names)
         return any(not focused or application in ("", focused) for application in others)
 
+    def unplaced(self, head: RequestHead, host_port: int, uid: int) -> Unplaced:
+        """Decide about a user's request that has no `route`.
+
+        A browser sends any page's links and forms over a connection that it has kept from a visit to `localhost`, so
+        none may be kept while copies compete. A stopped copy's page keeps a connection of its own, and may use it for a
+        request that names it.
+        """
+        if not head.hides_page and not head.may_be_reused:
+            return Unplaced.SERVE
+        if self._has_rival(host_port, uid):
+            return Unplaced.REFUSE if head.hides_page else Unplaced.SERVE_ONCE
+        is_doubtful = head.hides_page and head.may_be_reused and self.depends_on_page(host_port, uid)
+        return Unplaced.SERVE_ONCE if is_doubtful else Unplaced.SERVE
+
+    def knows_other_copy(self, host_port: int, uid: int) -> bool:
+        """Return whether a user has a running or stopped copy besides the one that has the focus at this port."""
+        winner = self._winners.get((uid, host_port))
+        return winner is not None and any(name not in winner.names for name in self._applications.get(uid, ()))
+
+    def _has_rival(self, host_port: int, uid: int) -> bool:
+        """Return whether a copy runs without the focus, and has the port or is of the focused copy's application."""
+        if (winner := self._winners.get((uid, host_port))) is None:
+            return False
+        others = (copy for copy in self._copies.values() if copy.uid == uid and copy is not winner)
+        return any(_claims(copy, host_port) or self._may_be_copy_of(winner, copy.name) for copy in others)
+
     def _name_of(self, host: str, uid: int) -> str | None:
         """Return the name of the user's running or stopped copy that has this host in its URLs, or None."""
         if (name := self._names.name_for(host, self._names, lambda: uid)) is not None:
@@ -63,7 +99,7 @@ class PageRoutes:
             domain = domain.partition(".")[2]
         return self._stopped[uid, url_label(domain)] if domain else None
 
-    def _may_be_copy_of(self, other: RankedCopy, name: str, page_port: int) -> bool:
+    def _may_be_copy_of(self, other: RankedCopy, name: str, page_port: int | None = None) -> bool:
         """Return whether a name belongs to the same application as another copy.
 
         A stopped copy's stored origin may lack its application. That then counts as the same if the names end alike,
@@ -84,7 +120,7 @@ def notice(port: int) -> str:
     )
 
 
-def _claims(copy: RankedCopy, host_port: int) -> bool:
+def _claims(copy: RankedCopy, host_port: int | None) -> bool:
     return any(place.by_host and place.host_port == host_port for place in copy.places)
 
 

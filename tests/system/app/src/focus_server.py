@@ -1,4 +1,4 @@
-"""A server for tests of the focus. Each argument is `echo:PORT`, `greet:PORT` or `web:PORT`; answers name the copy."""
+"""A server for tests of the focus. Each argument is KIND:PORT, with a function below as KIND; answers name the copy."""
 
 import contextlib
 import itertools
@@ -18,6 +18,15 @@ def echo(sock, _):
 def greet(sock, number):
     sock.sendall(b"%s greets %d\n" % (APP, number))
     echo(sock, number)
+
+
+def http2(sock, number):
+    """Sends SETTINGS at once, as gRPC's servers do. The file `ended` says that a connection has ended."""
+    try:
+        sock.sendall(b"\0\0\0\4\0\0\0\0\0")
+        echo(sock, number)
+    finally:
+        open("ended", "w").close()
 
 
 def web(sock, _):

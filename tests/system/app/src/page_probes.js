@@ -2,14 +2,14 @@
 const api = "http://localhost:9000";
 const text = (url, options) => fetch(url, options).then((response) => response.text());
 const add = (tag, properties) => document.body.appendChild(Object.assign(document.createElement(tag), properties));
-const load = (properties) => new Promise((onload) => add("script", { ...properties, onload }));
+const load = (properties) => new Promise((onload) => add("script", { ...properties, onload, onerror: onload }));
 const message = (target) => new Promise((resolve) => (target.onmessage = (event) => resolve(event.data)));
 
 async function probe() {
   const found = {};
-  // This names no page, and its connection could be reused for the requests that follow.
+  // This names no page.
   await load({ referrerPolicy: "no-referrer", src: `${api}/classic.js` });
-  found.unnamed = window.classic;
+  found.unnamed = window.classic ?? "refused";
   await load({ src: `${api}/classic.js` });
   found.script = window.classic;
   found.module = (await import(`${api}/module.js`)).default;

@@ -25,7 +25,12 @@ class Handler(BaseHTTPRequestHandler):
         if key := self.headers["Sec-WebSocket-Key"]:
             self.greet_websocket(key)
             return
-        kind, body = FILES.get(self.path.partition("?")[0], ("text/plain", APP))
+        self.answer(*FILES.get(self.path.partition("?")[0], ("text/plain", APP)))
+
+    def do_POST(self):
+        self.answer("text/plain", f"{APP} got {self.rfile.read(int(self.headers['Content-Length'])).decode()}")
+
+    def answer(self, kind, body):
         self.send_response(200)
         self.send_header("Content-Type", kind)
         self.send_header("Content-Length", str(len(body)))

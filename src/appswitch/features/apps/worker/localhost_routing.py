@@ -5,8 +5,9 @@ of the client's own user, or else to that user's program of `--forward`. The sup
 Every worker with a program that holds it accepts there, for all names. No data is consumed, so the program reads the
 whole request. A client that cannot be delivered gets an HTTP error.
 
-A page's request to plain `localhost` leads to that page's copy instead (`model/apps/page_routing.py`). The headers that
-name the page follow Host, so the worker waits for the end of the head if any page could change the result.
+A page's request to plain `localhost` leads to that page's copy instead (`destinations.py`). The headers that name the
+page follow Host, so the worker waits for the end of the head if any page could change the result. Likewise, it waits
+for the first request of HTTP/2 only if a URL could change the result, and prompts a client that holds that back.
 
 The clients of a server whose queue is full wait in the worker. The kernel cannot hold them back, because that would
 delay the clients of the port's other names too.
@@ -27,15 +28,18 @@ import os
 import select
 import time
 from collections.abc import Collection, Iterator
-from dataclasses import dataclass
+from contextlib import suppress
 from functools import partial
-from typing import Any, NamedTuple
+from socket import MSG_DONTWAIT, MSG_NOSIGNAL
+from typing import Any
 
 from appswitch import previous_release
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
-from appswitch.features.apps.worker import focus_mark, single_requests
-from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
+from appswitch.features.apps.worker import edited_starts, focus_mark
+from appswitch.features.apps.worker.destinations import Destination, Destinations
+from appswitch.features.apps.worker.opened_clients import OpenedClient, StandIn
+from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.page_reports import PageReports
 from appswitch.features.apps.worker.waiting_clients import (
     HANGUP,
@@ -55,16 +59,14 @@ from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import end_hold, sock_diag
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
-from appswitch.model.apps import opening, opening_http, opening_tls
+from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls, url_names
 from appswitch.model.apps.opening_http import BadRequest, HttpError, NoHost, host_of
-from appswitch.model.apps.page_requests import Page, read_head
-from appswitch.model.apps.page_routing import PageRoute
+from appswitch.model.apps.page_requests import closing_head, read_head
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import Service
-from appswitch.peer.client_users import ClientUsers, Endpoint
-from appswitch.peer.handoff import ConnectionAddresses, poll_now
+from appswitch.peer.client_users import ClientUsers
+from appswitch.peer.handoff import poll_now
 from appswitch.peer.tcp import has_unread_data, is_reset_and_empty, loopback_pair, reset_on_close, socket_of
-from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.inbound.ingress_delivery import deliver
@@ -75,52 +77,10 @@ from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
 
-#: The first of a saved client's details. Its address, its port and its user follow.
+#: The first of a saved client's details. Its address, its port, its user and whether it was prompted follow.
 _SAVED = "opened"
-
-
-@dataclass(slots=True, eq=False)
-class _Client:
-    sock: _socket.socket
-    address: bytes
-    port: int
-    host_address: bytes
-    host_port: int
-    host: str = ""  # stays empty unless HTTP or TLS names one
-    page: Page | None = None  # only for an HTTP request to plain `localhost`
-    hides_page: bool = False  # the next request on its connection may name one
-    is_web: bool = False  # it speaks HTTP or TLS, so it may be a browser
-    is_tls: bool = False
-    wants_body: bool = True
-    uid: int | None = None
-    is_unknown: bool = False  # the kernel could not tell its user
-    is_end_held: bool = True
-    #: The listener at whose full queue it waits.
-    awaited: Service | None = None
-    handle: int = 0  # of its watch in the event loop
-    timer: int = 0
-    pause_timer: int = 0
-    stand_in: _StandIn | None = None
-
-    @property
-    def endpoints(self) -> tuple[Endpoint, Endpoint]:
-        return (self.address, self.port), (self.host_address, self.host_port)
-
-    def addresses_at(self, row: Service) -> ConnectionAddresses:
-        peer, local = opening.visible_addresses(row, self.address)
-        return ConnectionAddresses(INGRESS, peer, self.port, local, row.port)
-
-
-class _StandIn(NamedTuple):
-    """Our end of a stand-in connection, the handle of its watch, and the cookies of the service's listeners."""
-
-    sock: _socket.socket
-    handle: int
-    listeners: list[int]
-
-
 #: The clients in one stage, oldest first.
-_Stage = dict[_Client, None]
+_Stage = dict[OpenedClient, None]
 
 
 class OpenedPorts(WorkerExtension):
@@ -140,6 +100,7 @@ class OpenedPorts(WorkerExtension):
         self._client_users = ClientUsers(sock_diag.open_socket())
         self._log_limiter = LogLimiter()
         self._page_reports = PageReports(worker, supervisor)
+        self._destinations = Destinations(self._targets, self._page_reports, self._user)
         #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
         self._speaks_first = BoundedDict[int, bool](MAX_LEARNED, evict_all=True)
 
@@ -189,11 +150,11 @@ class OpenedPorts(WorkerExtension):
             self._client_users.remember_closing()
         self._admit(fd, pack(peer[0]), peer[1])
 
-    def _admit(self, fd: int, address: bytes, port: int, uid: int | None = None) -> None:
+    def _admit(self, fd: int, address: bytes, port: int, uid: int | None = None, *, is_prompted: bool = False) -> None:
         """Take ownership of a connection from which nothing has been read."""
         sock = socket_of(fd)
         host, host_port = view(fd).getsockname()[:2]  # `sock` would truncate an IPv6 address
-        client = _Client(sock, address, port, pack(host), host_port, uid=uid)
+        client = OpenedClient(sock, address, port, pack(host), host_port, uid=uid, is_prompted=is_prompted)
         if not self._peek(client, events=0):
             self._user(client)  # it may close at any time now
             self._release_end(client)
@@ -203,7 +164,7 @@ class OpenedPorts(WorkerExtension):
 
     def save(self) -> Iterator[tuple[int, int, list[Any]]]:
         for client in (*self._queued, *self._reading):
-            details = [_SAVED, client.address.hex(), client.port, client.uid]
+            details = [_SAVED, client.address.hex(), client.port, client.uid, client.is_prompted]
             yield self._program_at(client.host_port), client.sock.fileno(), details
 
     def stop_routing(self) -> None:
@@ -217,8 +178,8 @@ class OpenedPorts(WorkerExtension):
 
     def resume(self, fd: int, details: list[Any]) -> bool:
         match details:
-            case [kind, address, port, uid] if kind == _SAVED:
-                self._admit(fd, bytes.fromhex(address), port, uid)
+            case [kind, address, port, uid, is_prompted] if kind == _SAVED:
+                self._admit(fd, bytes.fromhex(address), port, uid, is_prompted=is_prompted)
             case previous_release.SAVED_CLIENT_DETAILS:
                 try:
                     address, port = view(fd).getpeername()[:2]
@@ -231,18 +192,18 @@ class OpenedPorts(WorkerExtension):
 
     # stages -----------------------------------------------------------------------------------------
 
-    def _start_reading(self, client: _Client) -> None:
+    def _start_reading(self, client: OpenedClient) -> None:
         """Wait for a client's header. At the limit, the oldest client times out early, so idle ones block nobody."""
         if len(self._reading) >= reading_limit():
             self._on_timeout(next(iter(self._reading)))
         self._reading[client] = None
         self._start_timeout(client)
 
-    def _start_timeout(self, client: _Client) -> None:
+    def _start_timeout(self, client: OpenedClient) -> None:
         self._events.cancel(client.timer)
         client.timer = self._events.call_later(HEAD_PAUSE if client.host else TIMEOUT, lambda: self._on_timeout(client))
 
-    def _on_timeout(self, client: _Client) -> None:
+    def _on_timeout(self, client: OpenedClient) -> None:
         """Route a client that has named a host by what it has sent so far, and close any other."""
         if client.host:
             self._leave(client)
@@ -250,7 +211,7 @@ class OpenedPorts(WorkerExtension):
         else:
             self._close(client)
 
-    def _leave(self, client: _Client) -> None:
+    def _leave(self, client: OpenedClient) -> None:
         for stage in (self._reading, self._queued):
             stage.pop(client, None)
         self._events.cancel(client.timer)
@@ -258,29 +219,29 @@ class OpenedPorts(WorkerExtension):
         self._events.unwatch(client.sock, client.handle)
         self._drop_stand_in(client)
 
-    def _close(self, client: _Client) -> None:
+    def _close(self, client: OpenedClient) -> None:
         self._leave(client)
         client.sock.close()
 
     # the header -------------------------------------------------------------------------------------
 
-    def _peek(self, client: _Client, events: int) -> bool:
+    def _peek(self, client: OpenedClient, events: int) -> bool:
         """Route or refuse a client by the data so far. Returns False if more is needed."""
         if (data := unread(client.sock)) is None:
             return False
         if not data:
-            if events & HANGUP == select.EPOLLRDHUP and not client.is_web and self._focused(client):
+            if events & HANGUP == select.EPOLLRDHUP and not client.is_web and self._destinations.default(client):
                 self._on_other_protocol(client)  # it may have closed only its own direction, and wait for a greeting
             else:
                 self._close(client)
             return True
-        client.wants_body = not data.startswith(b"HEAD ")
-        client.is_tls = opening_tls.begins_hello(data)
-        client.is_web = client.is_tls or opening_http.begins_request(data)
+        client.note_protocol(data)
+        if client.is_http2:
+            return self._on_http2(client, data, events)
         try:
             host = opening_tls.host_of(data) if client.is_tls else host_of(data)
         except BadRequest as error:
-            if isinstance(error, NoHost) and self._focused(client):
+            if isinstance(error, NoHost) and self._destinations.default(client):
                 self._on_other_protocol(client)
             else:
                 self._refuse(client, HttpError(error.status, str(error)))
@@ -288,7 +249,7 @@ class OpenedPorts(WorkerExtension):
         if host is not None:
             client.host = host
             return self._on_host(client, data, events)
-        if events & HANGUP and not client.is_web and self._focused(client):
+        if events & HANGUP and not client.is_web and self._destinations.default(client):
             self._on_other_protocol(client)
         elif events & HANGUP:
             self._refuse(client, HttpError(400, "The request ended before its Host header: send a complete one."))
@@ -297,11 +258,11 @@ class OpenedPorts(WorkerExtension):
             client.pause_timer = self._events.call_later(PAUSE, lambda: self._on_pause(client))
         return bool(events & HANGUP)
 
-    def _on_host(self, client: _Client, data: bytes, events: int) -> bool:
+    def _on_host(self, client: OpenedClient, data: bytes, events: int) -> bool:
         """Route a client that has named a host. Returns False if the rest of its head is needed first."""
         if not client.is_tls and opening_http.is_plain(client.host):
-            client.page, is_final, client.hides_page = read_head(data)
-            may_grow = not is_final and not events & HANGUP
+            client.head = read_head(data)
+            may_grow = not client.head.is_final and not events & HANGUP
             if may_grow and self._targets.depends_on_page(client.host_port, self._user(client)):
                 self._drop_stand_in(client)
                 self._start_timeout(client)
@@ -310,27 +271,64 @@ class OpenedPorts(WorkerExtension):
         self._route(client)
         return True
 
+    def _on_http2(self, client: OpenedClient, data: bytes, events: int) -> bool:
+        """Route a client of HTTP/2 without TLS. Returns False if its first request is needed, and has not come."""
+        default = None if client.is_prompted else self._destinations.default(client)
+        if default is None or not self._targets.is_only_choice(default, client.host_port, client.uid):
+            try:
+                host = opening_http2.host_of(data, is_prompted=client.is_prompted)
+            except BadRequest as error:
+                self._refuse(client, HttpError(error.status, str(error)))
+                return True
+            if host is None:
+                return self._await_request(client, events)
+            client.host = host if host.endswith(url_names.SUFFIX) else ""
+        self._leave(client)
+        self._route(client)
+        return True
+
+    def _await_request(self, client: OpenedClient, events: int) -> bool:
+        """Keep a client of HTTP/2 that has sent no request, unless it has closed. Returns whether it has."""
+        if events & HANGUP:
+            self._refuse(client, HttpError(400, "The connection ended before its first request."))
+            return True
+        self._withdraw_stand_in(client)
+        if events:
+            self._events.cancel(client.pause_timer)
+            client.pause_timer = self._events.call_later(SILENCE, lambda: self._on_pause(client))
+        return False
+
+    def _prompt(self, client: OpenedClient) -> None:
+        """Make a client of HTTP/2 send its first request. It takes itself for connected, and may stay idle for long."""
+        self._events.cancel(client.timer)
+        if not client.is_prompted:
+            client.is_prompted = True
+            with suppress(OSError):  # it has reset the connection, which its watch reports
+                client.sock.send(opening_http2.PROMPT, MSG_DONTWAIT | MSG_NOSIGNAL)
+
     # other protocols --------------------------------------------------------------------------------
 
-    def _user(self, client: _Client) -> int | None:
+    def _user(self, client: OpenedClient) -> int | None:
         """Return the owner of the client's own socket, or None if the kernel has forgotten it, or it is not here."""
         if client.uid is None:
             client.uid = self._client_users.user(client.sock.fileno(), *client.endpoints)
             client.is_unknown = client.uid is None
         return client.uid
 
-    def _release_end(self, client: _Client) -> None:
+    def _release_end(self, client: OpenedClient) -> None:
         if client.is_end_held:
             client.is_end_held = False
             self._client_users.release(client.sock.fileno(), *client.endpoints)
 
-    def _focused(self, client: _Client) -> OpenedService | None:
-        return self._targets.focused(client.host_port, self._user(client))
-
-    def _on_pause(self, client: _Client, *, is_long: bool = False) -> None:
+    def _on_pause(self, client: OpenedClient, *, is_long: bool = False) -> None:
         """Handle a client that has sent nothing for a while, or only something that might still become a request."""
         has_data = bool(unread(client.sock))
-        if self._peek(client, events=0) or client.is_web or (service := self._focused(client)) is None:
+        if self._peek(client, events=0) or client.is_web:
+            return
+        if client.is_http2:
+            self._prompt(client)
+            return
+        if (service := self._destinations.default(client)) is None:
             return
         rows = self._targets.listeners(service)
         learned = {self._speaks_first.get(row.cookie) for row in rows}
@@ -343,7 +341,7 @@ class OpenedPorts(WorkerExtension):
             if False in learned:  # try briefly anyway, because a browser may have strayed to a database
                 client.pause_timer = self._events.call_later(PAUSE, lambda: self._withdraw_stand_in(client))
 
-    def _connect_stand_in(self, client: _Client, rows: list[Service]) -> None:
+    def _connect_stand_in(self, client: OpenedClient, rows: list[Service]) -> None:
         try:
             ours, theirs = loopback_pair()
         except OSError:  # the client still works if it speaks first
@@ -356,41 +354,43 @@ class OpenedPorts(WorkerExtension):
                 self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_stand_in(client))
             return
         handle = self._events.watch(ours.fileno(), lambda _: self._on_greeting(client))
-        client.stand_in = _StandIn(ours, handle, [row.cookie for row in rows])
+        client.stand_in = StandIn(ours, handle, [row.cookie for row in rows])
         self._events.cancel(client.timer)  # the server decides how long an idle connection may last
 
-    def _retry_stand_in(self, client: _Client) -> None:
+    def _retry_stand_in(self, client: OpenedClient) -> None:
         if client in self._reading and client.stand_in is None:
             self._start_timeout(client)
             self._events.cancel(client.pause_timer)
             self._on_pause(client, is_long=True)
 
-    def _drop_stand_in(self, client: _Client) -> None:
+    def _drop_stand_in(self, client: OpenedClient) -> None:
         if client.stand_in is not None:
             self._events.unwatch(client.stand_in.sock, client.stand_in.handle)
             client.stand_in.sock.close()
             client.stand_in = None
 
-    def _withdraw_stand_in(self, client: _Client) -> None:
+    def _withdraw_stand_in(self, client: OpenedClient) -> None:
         """Close a stand-in, which would block a web server that handles one connection at a time. The client waits."""
         if client.stand_in is not None:
             self._drop_stand_in(client)
             self._start_timeout(client)
 
-    def _on_greeting(self, client: _Client) -> None:
+    def _on_greeting(self, client: OpenedClient) -> None:
         """Handle data or the end of the connection at a client's stand-in."""
         assert client.stand_in is not None
         data = unread(client.stand_in.sock)
         listeners = client.stand_in.listeners
-        if data is None or self._peek(client, events=0) or client.host:
+        if data is None or self._peek(client, events=0) or client.host or client.is_http2:
             return
         if not data or data.startswith(b"HTTP/") or client.is_web:  # the server has given up on an idle connection
             self._close(client)
+        elif opening_http2.is_greeting(data):  # the client will speak all the same, and may name another copy
+            self._learn(listeners, speaks_first=False)
         else:
             self._learn(listeners, speaks_first=True)
             self._on_other_protocol(client)
 
-    def _on_other_protocol(self, client: _Client) -> None:
+    def _on_other_protocol(self, client: OpenedClient) -> None:
         """Connect a client to the focused server. If that has a stand-in, it must not see a second connection."""
         if client.stand_in is not None and not client.is_web and self._worker.splices is not None:
             self._worker.splices.send(messages.Splice(client.stand_in.sock.fileno(), client.sock.fileno()))
@@ -409,49 +409,18 @@ class OpenedPorts(WorkerExtension):
 
     # delivery ---------------------------------------------------------------------------------------
 
-    def _error_without_service(self, client: _Client) -> opening_http.HttpError:
-        user = partial(self._user, client)
-        if not client.is_tls and (name := self._targets.stopped_name(client.host, client.host_port, user)):
-            return opening_http.not_running(name)
-        urls = self._targets.urls(client.host_port, user)
-        return opening_http.unknown_host(client.host, urls)
-
-    def _route(self, client: _Client) -> None:
-        if client.page and (route := self._targets.page_route(client.page, client.host_port, self._user(client))):
-            self._route_by_page(client, client.page, route)
+    def _route(self, client: OpenedClient) -> None:
+        destination = self._destinations.choose(client)
+        if isinstance(destination, HttpError):
+            self._refuse(client, destination)
         else:
-            self._route_by_host(client)
+            self._route_to(client, destination)
 
-    def _route_by_page(self, client: _Client, page: Page, route: PageRoute) -> None:
-        """Deliver a client to its page's copy, or refuse it. It gets no mark, so it stays open when the focus moves."""
-        if route.copy is None:
-            self._refuse(client, opening_http.page_is_down(route.name))
-            return
-        self._page_reports.report(route.copy, page.port, client.host_port)
-        if (service := self._targets.for_page(route.copy, client.host_port)) is None:
-            self._refuse(client, opening_http.page_lacks_port(route.name, client.host_port))
-        elif not self._targets.may_act_as_localhost(route.copy, service, client.host_port):
-            self._refuse(client, opening_http.page_is_confined(route.name))
-        else:
-            self._route_to(client, service)
-
-    def _route_by_host(self, client: _Client) -> None:
-        if not client.host or opening_http.is_plain(client.host):
-            service = self._focused(client)
-            if client.is_web:
-                focus_mark.put(client.sock.fileno())
-        elif client.is_tls:
-            service = self._targets.named_copy(client.host, client.host_port, self._user(client))
-        else:
-            service = self._targets.named(client.host, client.host_port, lambda: self._user(client))
-        service = service or self._targets.unnamed(client.host, client.host_port, self._user(client))
-        if service is None:
-            self._refuse(client, self._error_without_service(client))
-        else:
-            self._route_to(client, service)
-
-    def _route_to(self, client: _Client, service: OpenedService) -> None:
+    def _route_to(self, client: OpenedClient, destination: Destination) -> None:
+        service = destination.service
         self._release_end(client)
+        if destination.is_default and client.is_web:
+            focus_mark.put(client.sock.fileno())
         rows = self._targets.listeners(service)
         allowed = self._worker.flows.admit_outsider(client.address, rows)
         if rows and not allowed:
@@ -459,7 +428,7 @@ class OpenedPorts(WorkerExtension):
             return
         if client.is_web and (new := [row.cookie for row in allowed if row.cookie not in self._speaks_first]):
             self._learn(new, speaks_first=False)
-        if (full := self._hand_over(client, allowed)) is None:  # delivered
+        if (full := self._hand_over(client, allowed, destination)) is None:  # delivered
             self._leave(client)
         elif not service.targets:
             self._refuse_routed(client, opening_http.part_is_down(service.name))
@@ -473,17 +442,18 @@ class OpenedPorts(WorkerExtension):
             self._worker.counters.add("backlog_full")
             self._refuse_routed(client, opening_http.overloaded(service.name))
 
-    def _hand_over(self, client: _Client, rows: list[Service]) -> list[Service] | None:
-        """Deliver the client, for one request only if its next could belong to another copy. Returns as `_deliver`."""
+    def _hand_over(self, client: OpenedClient, rows: list[Service], destination: Destination) -> list[Service] | None:
+        """Deliver the client, through the gateway process if its first bytes must change. Returns as `_deliver`."""
         splices = self._worker.splices
-        if not (client.hides_page and splices and self._targets.depends_on_page(client.host_port, self._user(client))):
+        if not (splices and (client.is_prompted or destination.is_for_one_request)):
             return self._deliver(client, rows, client.sock)
         try:
             ours, theirs = loopback_pair()
         except OSError:
             return self._deliver(client, rows, client.sock)
         if (full := self._deliver(client, rows, theirs)) is None:
-            single_requests.splice(splices, client.sock, ours)
+            edit = opening_http2.without_acknowledgement if client.is_prompted else closing_head
+            edited_starts.splice(splices, client.sock, ours, edit)
             self._worker.counters.add("spliced")
             client.sock.close()
         else:
@@ -491,7 +461,7 @@ class OpenedPorts(WorkerExtension):
             theirs.close()
         return full
 
-    def _deliver(self, client: _Client, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
+    def _deliver(self, client: OpenedClient, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
         """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
         balancer = self._worker.balancer
         reset_on_close(sock)  # accept() undoes this
@@ -503,7 +473,7 @@ class OpenedPorts(WorkerExtension):
             rows = [row for row in rows if row not in ordered]
         return []
 
-    def _retry(self, client: _Client) -> None:
+    def _retry(self, client: OpenedClient) -> None:
         if is_reset_and_empty(client.sock):
             self._close(client)
         else:
@@ -511,24 +481,22 @@ class OpenedPorts(WorkerExtension):
 
     # errors -----------------------------------------------------------------------------------------
 
-    def _refuse_routed(self, client: _Client, error: HttpError) -> None:
-        """Send the error to a client that has named a host, and reset any other."""
-        if client.host:
+    def _refuse_routed(self, client: OpenedClient, error: HttpError) -> None:
+        """Send the error to a client that has named a host or speaks HTTP/2, and reset any other."""
+        if client.host or client.is_http2:
             self._refuse(client, error)
         else:
             self._worker.counters.add("exposed_refused")
             reset_on_close(client.sock)
             self._close(client)
 
-    def _refuse(self, client: _Client, error: HttpError) -> None:
+    def _refuse(self, client: OpenedClient, error: HttpError) -> None:
         self._leave(client)
         self._release_end(client)
         self._worker.counters.add("exposed_refused")
         if client.is_unknown and has_unread_data(client.sock):
             self._report_unknown_user(client.host_port)
-        is_alert = client.is_tls and client.host
-        response = opening_tls.alert(error.status) if is_alert else error.encode(with_body=client.wants_body)
-        self._refused.add(client.sock, response)
+        self._refused.add(client.sock, client.encode(error))
 
     def _report_unknown_user(self, host_port: int) -> None:
         self._worker.counters.add("unknown_user_dropped")

@@ -8,8 +8,8 @@ from appswitch.model.apps import app_tags, focus, url_names
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.forwarding import UserPort
 from appswitch.model.apps.opening import Opening, Url
-from appswitch.model.apps.page_requests import Page
-from appswitch.model.apps.page_routing import PageRoute, PageRoutes
+from appswitch.model.apps.page_requests import Page, RequestHead
+from appswitch.model.apps.page_routing import PageRoute, PageRoutes, Unplaced
 from appswitch.model.identity import Identity
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
@@ -147,6 +147,17 @@ class OpenedTargets:
         self._refresh()
         return uid is not None and self._pages.depends_on_page(host_port, uid)
 
+    def unplaced(self, head: RequestHead, host_port: int, uid: int | None) -> Unplaced:
+        """Return what becomes of a request to plain `localhost` that has no `page_route`."""
+        self._refresh()
+        return Unplaced.SERVE if uid is None else self._pages.unplaced(head, host_port, uid)
+
+    def is_only_choice(self, service: OpenedService, host_port: int, uid: int | None) -> bool:
+        """Return whether no URL that a user may have written with this port means anything but this service."""
+        self._refresh()
+        names = self._url_targets.get(host_port, {}).keys() | self._forwarded.get(host_port, {}).keys()
+        return uid is not None and names <= {service.name} and not self._pages.knows_other_copy(host_port, uid)
+
     def for_page(self, copy: RankedCopy, host_port: int) -> OpenedService | None:
         """Return what a copy's pages reach at a port, which is only what the focus or one of its URLs leads to."""
         has_focus = self._has_focus(copy, host_port)
@@ -184,7 +195,11 @@ class OpenedTargets:
         """Return the URLs of the programs that have opened a port to the client of this `user`."""
         self._refresh()
         names = (name for name, targets in self._opened.get(host_port, {}).items() if _admitting(targets, user))
-        return [Url(self._names.host_of(name), host_port) for name in names if name in self._names]
+        return [self.url_of(name, host_port) for name in names if name in self._names]
+
+    def url_of(self, name: str, host_port: int) -> Url:
+        self._refresh()
+        return Url(self._names.host_of(name), host_port)
 
     def listeners(self, service: OpenedService) -> list[Service]:
         openings = {target.program: target.opening for target in service.targets}

@@ -18,11 +18,11 @@ TIMEOUT = 10.0
 MAX_READING = 16_384
 #: The maximum number of a worker's clients that are reading an error. Beyond it, the oldest is closed.
 MAX_REFUSED = 256
-#: Seconds until a silent client gets a stand-in.
+#: Seconds until a silent client gets a stand-in, and until a client of HTTP/2 is prompted for its request.
 SILENCE = 0.1
 #: Seconds until a few words without an end count as another protocol.
 PAUSE = 0.5
-#: Seconds of silence after which a request that has named plain `localhost` is routed without the rest of its head.
+#: Seconds of silence after which a request that has named plain `localhost` is judged without the rest of its head.
 HEAD_PAUSE = 2.0
 #: The maximum number of listeners whose protocol is remembered.
 MAX_LEARNED = 4096
