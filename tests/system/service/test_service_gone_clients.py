@@ -154,6 +154,20 @@ def test_a_message_of_an_unknown_user_is_dropped_counted_and_logged(host, actor_
     assert server("collect(listener, 1, 0)") == []
 
 
+@pytest.mark.extended  # the second warning comes after ten seconds
+def test_a_forwarder_reports_every_message_that_it_has_dropped(host, actor_on, forward):
+    taught(actor_on(host, "sink"))("listener = listen(2006)")
+    forwarder = forward(host, "sink:2006")
+    for count in (1, 2):
+        with stalled(forwarder.pid):
+            for _ in range(count):
+                sock = host.namespace.call(socket.socket)
+                sock.connect((LOCALHOST, 2006))
+                sock.sendall(b"aborted\n")
+                reset(sock)
+        forwarder.wait_output(rf"\({2 * count - 1} so far\)")
+
+
 def test_messages_from_a_gateway_and_another_host_wait_for_a_full_queue(hosts, actor_on, tmp_path):
     here, there = cluster = hosts(2)
     impatient = environment_with(tmp_path, {"gateway.ingress.DESTINATION_TIMEOUT": 0.0})

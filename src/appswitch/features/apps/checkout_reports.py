@@ -49,6 +49,8 @@ class CheckoutWatch:
         self._inotify = inotify.create()
         self._timer = Timer(loop, self._report)
         self._attempts_left = _ATTEMPTS
+        #: The watch for a new run directory, while the switch is down.
+        self._parent_watch: int | None = None
         loop.on_readable(self._inotify, self._on_events)
         self._report()
 
@@ -74,10 +76,18 @@ class CheckoutWatch:
         try:
             _send(self._run_dir, self._digest, self._application, roots)
         except SwitchError:
+            self._parent_watch = self._watch(Path(self._run_dir.path).parent, inotify.CREATE)
             self._attempts_left -= 1
             if self._attempts_left > 0:
                 self._timer.start(_RETRY_INTERVAL)
+        else:
+            if self._parent_watch is not None:
+                with suppress(OSError):  # that folder was removed
+                    inotify.unwatch(self._inotify, self._parent_watch)
+                self._parent_watch = None
 
-    def _watch(self, folder: Path, events: int) -> None:
-        with suppress(OSError):  # it does not exist now, and its parent is watched
-            inotify.watch(self._inotify, str(folder), events)
+    def _watch(self, folder: Path, events: int) -> int | None:
+        try:
+            return inotify.watch(self._inotify, str(folder), events)
+        except OSError:  # it does not exist now, and its parent is watched
+            return None

@@ -96,7 +96,7 @@ class ForwarderPorts:
         self._unknown = 0
         #: The port of the last lost message, until a warning has counted it.
         self._unreported_port = 0
-        self._loss_timer = Timer(loop, self._report_losses)
+        self._loss_timer = Timer(loop, self.report_losses)
         self._users = sorted({os.geteuid(), *job.other_users})
         self._acceptors: list[Acceptor] = []
         groups: Sequence[Sequence[int]] = job.listeners or [_open_as_program(forward) for forward in job.forwards]
@@ -118,7 +118,6 @@ class ForwarderPorts:
             acceptor.accept_pending()
             acceptor.stop()
             os.close(acceptor.fd)
-        self._report_losses()
 
     def _accept_if_possible(self) -> None:
         if self._backend.count < self._max_connections:
@@ -153,7 +152,8 @@ class ForwarderPorts:
         elif owner is not None and self._loop.now() >= self._next_warning:
             self._warn_of_refusal(port, f"of user {owner}")
 
-    def _report_losses(self) -> None:
+    def report_losses(self) -> None:
+        """Warn of the lost messages that no warning has counted yet."""
         if port := self._unreported_port:
             self._unreported_port = 0
             self._warn_of_refusal(port, f"that had closed before its user could be checked ({self._unknown} so far)")

@@ -70,6 +70,7 @@ def _serve(loop: EventLoop, job: Job) -> None:
         deadline = loop.now() + _STOP_TIMEOUT
         while backend.count and (remaining := deadline - loop.now()) > 0:
             loop.turn(remaining)
+    listeners.report_losses()
 
 
 def _watch_sigterm(loop: EventLoop) -> list[int]:

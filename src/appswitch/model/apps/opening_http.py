@@ -160,6 +160,11 @@ def part_is_down(name: str) -> HttpError:
     return HttpError(503, f"{name} has the focus, but its part at this port is not running: {advice}.")
 
 
+def folder_is_down(checkout: str) -> HttpError:
+    advice = "run `appswitch app up` there, or use another copy's URL, which `appswitch app ps --all` lists"
+    return HttpError(503, f"This client works in {checkout}, whose copy is not running: {advice}.")
+
+
 def page_is_down(name: str) -> HttpError:
     advice = "run `appswitch app up` in its folder"
     return HttpError(503, f"A page of {name} has made this request, but that copy is not running: {advice}.")

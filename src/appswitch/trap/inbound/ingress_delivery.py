@@ -24,16 +24,18 @@ def deliver(
     client: bytes,
     ordered: Sequence[Service],
     addresses_for: Callable[[Service], ConnectionAddresses],
+    reason: str | None = None,
 ) -> list[Service] | None:
     """Offer the socket to the instances in order. If one takes it, close it here and return None.
 
-    Otherwise return the instances whose queues are full. The others have closed their listeners.
+    Otherwise return the instances whose queues are full. The others have closed their listeners. `reason` tells the
+    flow why this service was chosen.
     """
     taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, addresses_for(row)))
     if taken is None:
         return full
     worker.counters.add("exposed")
-    worker.flows.add(to_instance(unpack(client), taken[0], "ingress"))
+    worker.flows.add(to_instance(unpack(client), taken[0], "ingress")._replace(rule=reason))
     sock.close()
     return None
 

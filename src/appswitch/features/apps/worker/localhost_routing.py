@@ -37,7 +37,8 @@ from appswitch import previous_release
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.features.apps.worker import edited_starts, focus_mark
-from appswitch.features.apps.worker.destinations import Destination, Destinations
+from appswitch.features.apps.worker.client_folders import ClientFolders
+from appswitch.features.apps.worker.destinations import Destination, Destinations, FolderRefusal
 from appswitch.features.apps.worker.opened_clients import OpenedClient, StandIn
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.page_reports import PageReports
@@ -58,12 +59,14 @@ from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import end_hold, sock_diag
 from appswitch.linux.sockets.view import view
-from appswitch.model.address import pack
+from appswitch.model.address import pack, unpack
 from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls, url_names
+from appswitch.model.apps.folder_routing import ClientFolder
 from appswitch.model.apps.opening_http import BadRequest, HttpError, NoHost, host_of
 from appswitch.model.apps.page_requests import closing_head, read_head
 from appswitch.model.options.exposure import PublishedSocket
-from appswitch.model.service import Service
+from appswitch.model.service import TCP, Service
+from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.client_users import ClientUsers
 from appswitch.peer.handoff import poll_now
 from appswitch.peer.tcp import has_unread_data, is_reset_and_empty, loopback_pair, reset_on_close, socket_of
@@ -83,6 +86,14 @@ _SAVED = "opened"
 _Stage = dict[OpenedClient, None]
 
 
+def _names_url(data: bytes) -> bool:
+    """Return whether a client's data so far shows that it does not mean plain `localhost`."""
+    with suppress(BadRequest):
+        host = opening_tls.host_of(data) if opening_tls.begins_hello(data) else host_of(data)
+        return bool(host) and not opening_http.is_plain(host or "")
+    return False
+
+
 class OpenedPorts(WorkerExtension):
     """The ports that this worker's programs have opened, and the clients accepted there but not yet delivered."""
 
@@ -98,6 +109,7 @@ class OpenedPorts(WorkerExtension):
         self._refused = RefusedClients(worker.events)
         self._targets = OpenedTargets(worker.table)
         self._client_users = ClientUsers(sock_diag.open_socket())
+        self._folders = ClientFolders(worker.events)
         self._log_limiter = LogLimiter()
         self._page_reports = PageReports(worker, supervisor)
         self._destinations = Destinations(self._targets, self._page_reports, self._user)
@@ -169,8 +181,9 @@ class OpenedPorts(WorkerExtension):
 
     def stop_routing(self) -> None:
         for client in list(self._reading):
-            if unread(client.sock):
+            if client in self._reading and unread(client.sock):
                 self._peek(client, HANGUP)
+                self._folders.finish()
         for client in list(self._queued):
             assert client.awaited is not None
             full_queue.put(self._worker, client.awaited, client.sock.fileno(), client.addresses_at(client.awaited))
@@ -217,6 +230,7 @@ class OpenedPorts(WorkerExtension):
         self._events.cancel(client.timer)
         self._events.cancel(client.pause_timer)
         self._events.unwatch(client.sock, client.handle)
+        self._folders.cancel(client)
         self._drop_stand_in(client)
 
     def _close(self, client: OpenedClient) -> None:
@@ -228,6 +242,8 @@ class OpenedPorts(WorkerExtension):
     def _peek(self, client: OpenedClient, events: int) -> bool:
         """Route or refuse a client by the data so far. Returns False if more is needed."""
         if (data := unread(client.sock)) is None:
+            return False
+        if self._awaits_folder(client, data, events):
             return False
         if not data:
             if events & HANGUP == select.EPOLLRDHUP and not client.is_web and self._destinations.default(client):
@@ -306,6 +322,21 @@ class OpenedPorts(WorkerExtension):
             with suppress(OSError):  # it has reset the connection, which its watch reports
                 client.sock.send(opening_http2.PROMPT, MSG_DONTWAIT | MSG_NOSIGNAL)
 
+    # the client's folder ----------------------------------------------------------------------------
+
+    def _awaits_folder(self, client: OpenedClient, data: bytes, events: int) -> bool:
+        """Look for a client's folder if that matters. Return True if it is not known yet, and peek again once it is."""
+        if client.folder is not None or not (checkouts := self._destinations.checkouts(client)) or _names_url(data):
+            return False
+        inode = partial(self._client_users.inode, *client.endpoints)
+        client.folder = self._folders.find(client, inode, checkouts, partial(self._on_folder, client, events))
+        return client.folder is None
+
+    def _on_folder(self, client: OpenedClient, events: int, folder: ClientFolder) -> None:
+        client.folder = folder
+        if not self._peek(client, events | poll_now(client.sock.fileno())) and not unread(client.sock):
+            self._on_pause(client)
+
     # other protocols --------------------------------------------------------------------------------
 
     def _user(self, client: OpenedClient) -> int | None:
@@ -323,7 +354,7 @@ class OpenedPorts(WorkerExtension):
     def _on_pause(self, client: OpenedClient, *, is_long: bool = False) -> None:
         """Handle a client that has sent nothing for a while, or only something that might still become a request."""
         has_data = bool(unread(client.sock))
-        if self._peek(client, events=0) or client.is_web:
+        if self._peek(client, events=0) or client.is_web or self._awaits_folder(client, b"", events=0):
             return
         if client.is_http2:
             self._prompt(client)
@@ -332,7 +363,7 @@ class OpenedPorts(WorkerExtension):
             return
         rows = self._targets.listeners(service)
         learned = {self._speaks_first.get(row.cookie) for row in rows}
-        if has_data or learned == {True}:
+        if has_data or learned == {True} or not service.name:
             self._on_other_protocol(client)
         elif not rows or (False in learned and not is_long):  # the server may be restarting, or the client a browser
             client.pause_timer = self._events.call_later(PAUSE, lambda: self._on_pause(client, is_long=True))
@@ -413,6 +444,8 @@ class OpenedPorts(WorkerExtension):
         destination = self._destinations.choose(client)
         if isinstance(destination, HttpError):
             self._refuse(client, destination)
+        elif isinstance(destination, FolderRefusal):
+            self._refuse_by_folder(client, destination)
         else:
             self._route_to(client, destination)
 
@@ -431,7 +464,8 @@ class OpenedPorts(WorkerExtension):
         if (full := self._hand_over(client, allowed, destination)) is None:  # delivered
             self._leave(client)
         elif not service.targets:
-            self._refuse_routed(client, opening_http.part_is_down(service.name))
+            explain = opening_http.part_is_down if destination.is_default else opening_http.not_running
+            self._refuse_routed(client, explain(service.name))
         elif not full:  # no listener is open
             ports = (target.opening.port for target in service.targets)
             self._refuse_routed(client, opening_http.not_listening(service.name, ports))
@@ -445,13 +479,14 @@ class OpenedPorts(WorkerExtension):
     def _hand_over(self, client: OpenedClient, rows: list[Service], destination: Destination) -> list[Service] | None:
         """Deliver the client, through the gateway process if its first bytes must change. Returns as `_deliver`."""
         splices = self._worker.splices
+        deliver_as = partial(self._deliver, client, rows, reason=destination.reason)
         if not (splices and (client.is_prompted or destination.is_for_one_request)):
-            return self._deliver(client, rows, client.sock)
+            return deliver_as(client.sock)
         try:
             ours, theirs = loopback_pair()
         except OSError:
-            return self._deliver(client, rows, client.sock)
-        if (full := self._deliver(client, rows, theirs)) is None:
+            return deliver_as(client.sock)
+        if (full := deliver_as(theirs)) is None:
             edit = opening_http2.without_acknowledgement if client.is_prompted else closing_head
             edited_starts.splice(splices, client.sock, ours, edit)
             self._worker.counters.add("spliced")
@@ -461,13 +496,15 @@ class OpenedPorts(WorkerExtension):
             theirs.close()
         return full
 
-    def _deliver(self, client: OpenedClient, rows: list[Service], sock: _socket.socket) -> list[Service] | None:
+    def _deliver(
+        self, client: OpenedClient, rows: list[Service], sock: _socket.socket, reason: str | None = None
+    ) -> list[Service] | None:
         """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
         balancer = self._worker.balancer
         reset_on_close(sock)  # accept() undoes this
         while ordered := balancer.order_for(opening.best_listeners(rows, client.address), client.address):
             balancer.count(ordered)
-            full = deliver(self._worker, sock, client.address, ordered, client.addresses_at)
+            full = deliver(self._worker, sock, client.address, ordered, client.addresses_at, reason)
             if full is None or full:  # otherwise all of these have closed, so try the next best
                 return full
             rows = [row for row in rows if row not in ordered]
@@ -489,6 +526,18 @@ class OpenedPorts(WorkerExtension):
             self._worker.counters.add("exposed_refused")
             reset_on_close(client.sock)
             self._close(client)
+
+    def _refuse_by_folder(self, client: OpenedClient, refusal: FolderRefusal) -> None:
+        flow = Flow(unpack(client.address), None, None, unpack(client.host_address), client.host_port, TCP)
+        self._worker.flows.add(flow.refused(refusal.reason))
+        is_lost = refusal.has_lost_data and has_unread_data(client.sock)
+        if is_lost and self._log_limiter.should_log(None, client.host_port, time.monotonic()):
+            log.warning(
+                "a message to localhost:%d was dropped, because its sender had gone before its folder could be found: "
+                "let it wait for the server to close, or run it with `appswitch app run`",
+                client.host_port,
+            )
+        self._refuse_routed(client, refusal.error)
 
     def _refuse(self, client: OpenedClient, error: HttpError) -> None:
         self._leave(client)

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls
+from appswitch.model.apps.folder_routing import ClientFolder
 from appswitch.model.apps.opening_http import HttpError
 from appswitch.model.apps.page_requests import RequestHead
 from appswitch.model.service import Service
@@ -38,6 +39,8 @@ class OpenedClient:
     uid: int | None = None
     is_unknown: bool = False  # the kernel could not tell its user
     is_end_held: bool = True
+    #: Its working folder, once that has been looked for.
+    folder: ClientFolder | None = None
     #: The listener at whose full queue it waits.
     awaited: Service | None = None
     handle: int = 0  # of its watch in the event loop

@@ -1,4 +1,4 @@
-"""Finds the programs behind an opened or forwarded port of the host, by a URL's name, by a page or by the focus."""
+"""Finds the programs behind an opened or forwarded port of the host, by a URL, a page, a folder or the focus."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from appswitch.model.address import pack
 from appswitch.model.apps import app_tags, focus, url_names
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
+from appswitch.model.apps.folder_routing import FolderRoutes
 from appswitch.model.apps.forwarding import UserPort
 from appswitch.model.apps.opening import Opening, Url
 from appswitch.model.apps.page_requests import Page, RequestHead
@@ -55,6 +56,14 @@ class OpenedTargets:
         self._winners: dict[tuple[int, int], RankedCopy] = {}
         self._names = FocusState().url_names()
         self._pages = PageRoutes(FocusState())
+        self._folders = FolderRoutes(FocusState())
+        #: The programs of each copy by name, with a port that is still to be filled in.
+        self._members: dict[CopyKey, dict[str, list[_Target]]] = {}
+
+    @property
+    def folders(self) -> FolderRoutes:
+        self._refresh()
+        return self._folders
 
     def _refresh(self) -> None:
         if (version := self._table.openings_version()) == self._version:
@@ -66,6 +75,8 @@ class OpenedTargets:
         self._winners = state.winners()
         self._names = state.url_names()
         self._pages = PageRoutes(state)
+        self._folders = FolderRoutes(state)
+        self._members = {}
         records = self._table.programs()
         self._programs = {
             (uid, port): _program_service(number, records[number], port)
@@ -78,6 +89,9 @@ class OpenedTargets:
             key = focus.key_of(record["uid"], tags)
             is_private = app_tags.PRIVATE in dict(tags)
             is_sandboxed = bool(record["options"].get("sandbox"))
+            if key is not None and name:
+                member = _Target(number, pack(record["vip"]), key, Opening(0, 0), record["uid"], is_sandboxed)
+                self._members.setdefault(key, {}).setdefault(name, []).append(member)
             ports = copy.forwarded if key and (copy := state.find(key)) else {}
             openings = [(self._opened, Opening(*item)) for item in record["options"].get("open", ())]
             openings += [(self._forwarded, Opening(port, port)) for port in ports if ports[port] == name]
@@ -163,6 +177,16 @@ class OpenedTargets:
         has_focus = self._has_focus(copy, host_port)
         services = self._services_of(copy, host_port)
         return next((service for service in services if has_focus or service.name in self._names), None)
+
+    def for_folder(self, copy: RankedCopy, host_port: int) -> OpenedService:
+        """Return what a client in a copy's folder reaches. That is the copy's own port, unless it has opened one."""
+        if opened := next(self._services_of(copy, host_port), None):
+            return opened
+        for name, members in sorted(self._members.get(copy.key, {}).items(), key=lambda item: (len(item[0]), item[0])):
+            service = OpenedService(name, [each._replace(opening=Opening(host_port, host_port)) for each in members])
+            if self.listeners(service):
+                return service
+        return OpenedService(copy.name, [])
 
     def may_act_as_localhost(self, copy: RankedCopy, service: OpenedService, host_port: int) -> bool:
         """Return whether a copy's programs may answer for plain `localhost`. Confined ones need the focus for that.
