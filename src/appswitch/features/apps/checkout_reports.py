@@ -65,7 +65,7 @@ class CheckoutWatch:
     def _report(self) -> None:
         """Watch before reading, so that no change is missed."""
         folder = Path(os.readlink(f"/proc/self/fd/{self._folder_fd}"))
-        self._watch(Path(self._run_dir.path), inotify.CREATE | inotify.MOVED_TO)
+        self._watch(Path(self._run_dir.path), inotify.CREATE | inotify.DELETE | inotify.MOVED_TO | inotify.MOVE_SELF)
         self._watch(git_layout.root_of(folder), inotify.MOVE_SELF)
         for place in git_layout.places(folder):
             self._watch(place.common_dir, inotify.CREATE)
