@@ -37,6 +37,7 @@ class File:
     edges: set["File"] = field(default_factory=set)  # epolls where it is or was with EPOLLET and EPOLLOUT
     all_edges: set["File"] = field(default_factory=set)  # the same for any events
     stirred: set["File"] = field(default_factory=set)  # those that were not asked since an edge that differs
+    added: dict[int, "File"] = field(default_factory=dict)  # of an epoll: the files by the slot that it reports
     shut_early: bool = False  # shutdown() was called before it was connected, which TCP keeps in mind
     was_shut: bool = False  # a listener that listened again while others had it, who still poll the stopped one
     mapped: bool = False  # of IPv6, and was to be connected by IPv4

@@ -522,7 +522,9 @@ class Play:
             other.all_edges.add(file)
         if {"ET", "OUT"} <= set(events.split("|")):
             other.edges.add(file)
-        return process.act("epoll_ctl", slot, operation, of, events)
+        if (result := process.act("epoll_ctl", slot, operation, of, events)) == 0:
+            file.added[of] = other
+        return result
 
     def _epoll_wait(self, process: _Process, slot: int) -> Any:
         file = self.file(process, slot)
@@ -535,6 +537,7 @@ class Play:
         if not isinstance(result, list):
             return result
         slots = {slot: file for process in self.processes.values() for slot, file in process.slots.items()}
+        slots = epoll.added | slots  # a registration outlives its slot, while a duplicate is open
         found = [[slot, self.events(slots.get(slot), mask)] for slot, mask in result]
         stirred = {place for file in slots.values() for place in file.stirred}
         edges = {slot for slot, file in slots.items() if epoll in file.stirred or file in stirred}
