@@ -73,6 +73,9 @@ def test_a_link_leads_to_its_program_and_any_other_host_to_the_own(actor: Start,
     assert back(f"visit('front.localhost', {port})") == "front"
     assert back(f"request(call('::1', {port}), 'front.localhost')") == f"front {address}"
 
+    back(f"subprocess.call([{need('curl')!r}, '-so/dev/null', '--http2-prior-knowledge', 'front.localhost:{port}'])")
+    assert front("first_lines[-1].decode()") == "PRI * HTTP/2.0"
+
     # Many clients may connect before any of them speaks.
     back(f"burst = [call('::1', {port}) for _ in range(300)]")
     assert back("list({request(each, 'front.localhost') for each in burst})") == [f"front {address}"]

@@ -3,11 +3,15 @@
 import threading
 from socket import create_connection
 
+#: The first line of each request that `serve` has got.
+first_lines = []
+
 
 def serve(listener, name):
     def answer(sock, peer):
         with sock:
-            if sock.recv(65536):
+            if data := sock.recv(65536):
+                first_lines.append(data.partition(b"\r\n")[0])
                 sock.sendall(f"HTTP/1.1 200 OK\r\nConnection: close\r\n\r\n{name} {peer}".encode())
 
     def loop():

@@ -34,7 +34,7 @@ from appswitch.features.apps.worker.waiting_clients import (
 )
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6
-from appswitch.model.apps import opening_http, opening_tls, url_names
+from appswitch.model.apps import opening_http, opening_http2, opening_tls, url_names
 from appswitch.model.apps.opening_http import BadRequest, HttpError
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, Reach
@@ -80,6 +80,8 @@ class _Client:
 def _host_of(data: bytes) -> str | None:
     """Return the host that a request names, "" if it names none, or None if more data is needed."""
     try:
+        if opening_http2.begins_connection(data):
+            return opening_http2.host_of(data)
         return opening_tls.host_of(data) if opening_tls.begins_hello(data) else opening_http.host_of(data)
     except BadRequest:
         return ""
@@ -251,6 +253,8 @@ class ProgramUrls(WorkerExtension):
             error = self._delivery.to_url(program, client.sock, client.addresses, admitted, client.delay_rule)
         if error is None:
             client.sock.close()
+        elif opening_http2.begins_connection(data):
+            self._refused.add(client.sock, opening_http2.refusal(error))
         elif is_tls:
             self._refused.add(client.sock, opening_tls.alert(error.status))
         else:
