@@ -12,6 +12,7 @@ import pytest
 
 from appswitch.linux import features
 from appswitch.linux.host.sleep_delay import ADDRESS_VARIABLE
+from appswitch.linux.isolation import control_groups
 from appswitch.linux.process import procfs, waiting_threads
 from appswitch.linux.syscalls import ptrace
 from support import modes
@@ -99,6 +100,28 @@ def test_a_parked_call_yields_to_stops_debuggers_and_signals(switches: Switches,
     wait_until(lambda: ptrace.release(program.pid), lambda: "the debugger's stop")
     await_parked(switch, program)
     assert f"{call} =" not in program.program.output(), "neither is visible to the program"
+    program.interrupt()
+    assert program.result() == "EINTR"
+
+
+@one_mode
+@pytest.mark.skipif(os.geteuid() != 0, reason="a new control group needs root")
+@pytest.mark.parametrize("call", WAITS[:2])
+def test_a_parked_call_yields_to_a_freezer(switches: Switches, python: str, call: str) -> None:
+    switch = switches()
+    program = parked(switch, python, call, *NEVER)
+    assert (own := control_groups.own()) is not None, "this machine shows no cgroup v2"
+    parent = Path(own.mount + own.path)
+    group = Path(tempfile.mkdtemp(prefix="appswitch-test-", dir=parent))
+    try:
+        (group / "cgroup.procs").write_text(str(program.pid))
+        (group / "cgroup.freeze").write_text("1")
+        wait_until(lambda: "frozen 1" in (group / "cgroup.events").read_text(), switch.describe)
+    finally:
+        (parent / "cgroup.procs").write_text(str(program.pid))  # this thaws it
+        group.rmdir()
+    await_parked(switch, program)
+    assert f"{call} =" not in program.program.output(), "that is invisible to the program"
     program.interrupt()
     assert program.result() == "EINTR"
 
