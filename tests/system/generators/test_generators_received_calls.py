@@ -110,7 +110,8 @@ def test_a_parked_call_yields_to_stops_debuggers_and_signals(switches: Switches,
 def test_a_parked_call_yields_to_a_freezer(switches: Switches, python: str, call: str) -> None:
     switch = switches()
     program = parked(switch, python, call, *NEVER)
-    assert (own := control_groups.own()) is not None, "this machine shows no cgroup v2"
+    own = control_groups.own()
+    assert own is not None, "this machine shows no cgroup v2"
     parent = Path(own.mount + own.path)
     group = Path(tempfile.mkdtemp(prefix="appswitch-test-", dir=parent))
     try:

@@ -7,6 +7,7 @@ leave the group in which it was started.
 import errno
 import os
 import time
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -95,7 +96,7 @@ def freezer_files(pid: int) -> list[str]:
     return list(filter(os.path.exists, files))
 
 
-def is_freezing(files: list[str]) -> bool:
+def is_freezing(files: Iterable[str]) -> bool:
     for path in files:
         with suppress(OSError), open(path, "rb", buffering=0) as file:
             if file.read().startswith((b"1", b"FREEZING")):
