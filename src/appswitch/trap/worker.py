@@ -45,7 +45,7 @@ from appswitch.trap.added_devices import AddedDevices
 from appswitch.trap.addresses.bound_ports import BoundClients
 from appswitch.trap.addresses.machine_ports import MachinePorts
 from appswitch.trap.addresses.peer_ports import PeerPorts
-from appswitch.trap.addresses.port_claims import PortClaims
+from appswitch.trap.addresses.port_claims import PortClaims, is_denied_its_name
 from appswitch.trap.addresses.source_ports import SourcePorts
 from appswitch.trap.addresses.udp_ports import UdpPorts
 from appswitch.trap.answering.table_waiters import TableWaiters
@@ -164,7 +164,7 @@ class Worker:
         )
         self.bound_clients = BoundClients(self.ends, self.diag)
         self.peer_ports: Final = PeerPorts(self.ends, self.accepted)
-        self.port_claims = PortClaims(self.table.lookup)
+        self.port_claims = PortClaims(self.table.lookup, partial(is_denied_its_name, self.table))
         self.udp_ports = UdpPorts(self.table)
         self.relay = RelayClient(self.events)  # talks to the process that forwards UDP
         self.listeners: Final = Listeners(

@@ -23,9 +23,12 @@ from appswitch.linux.process import procfs
 from appswitch.linux.sockets.sockopt import SO_PROTOCOL
 from appswitch.linux.sockets.view import View
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.model.address import pack
 from appswitch.model.apps import app_tags
+from appswitch.model.identity import Identity
 from appswitch.model.service import Service
 from appswitch.model.serving.port_conflicts import Claimant, PortBinding, conflicts, conflicts_across_hosts
+from appswitch.table.store import Table
 from appswitch.trap.inspection import socket_holders
 from appswitch.trap.inspection.socket_holders import Descriptor
 from appswitch.trap.program import Failure, TrappedProgram, as_int
@@ -72,14 +75,24 @@ def binding_for(sock: View, name: tuple[bytes, int], *, is_listening: bool = Fal
 class PortClaims:
     """Reads all programs' claims, and writes those of one worker's programs."""
 
-    def __init__(self, lookup: Callable[[bytes, int, int], tuple[list[Service], bool]]) -> None:
-        self._lookup = lookup  # `Table.lookup`
+    def __init__(
+        self,
+        lookup: Callable[[bytes, int, int], tuple[list[Service], bool]],
+        is_denied: Callable[[int], bool] = lambda _: False,
+    ) -> None:
+        """`lookup` is `Table.lookup`. `is_denied` tells whether the policy denies a program its name."""
+        self._lookup = lookup
+        self._is_denied = is_denied
         #: The number of records at which each program's file is pruned.
         self._limits: dict[int, int] = {}
 
     def check(self, program: TrappedProgram, binding: PortBinding) -> None:
         """Raise Failure(EADDRINUSE) if another program's socket excludes this binding."""
-        if any(_still_open(claim for claim in _rivals(program, binding.port) if conflicts(binding, claim.binding))):
+        rivals = _rivals(program, binding.port)
+        opposed = (
+            claim for holder, claim in rivals if conflicts(binding, claim.binding) and not self._is_denied(holder)
+        )
+        if any(_still_open(opposed)):
             raise Failure(errno.EADDRINUSE)
         identity = program.identity
         if app_tags.part_of(identity.name, identity.tags):
@@ -151,6 +164,15 @@ class PortClaims:
                 os.rmdir(_directory(program))
 
 
+def is_denied_its_name(table: Table, number: int) -> bool:
+    """Return whether a program's name has another owner by now. It must not keep that one from using a port."""
+    access = table.policy.access()
+    if access.policy is None or (record := table.program(number)) is None:
+        return False
+    identity = Identity(record["name"], pack(record["vip"]), app_tags.pairs(record["tags"]), record["uid"])
+    return access.policy.owners.refusal(access.party(identity)) is not None
+
+
 def _claimant(program: TrappedProgram) -> Claimant:
     identity = program.identity
     return Claimant(program.options.exclusive_ports, app_tags.part_of(identity.name, identity.tags) or "")
@@ -187,8 +209,8 @@ def _locked(directory: str) -> Iterator[None]:
                 return
 
 
-def _rivals(program: TrappedProgram, port: int) -> Iterator[_Claim]:
-    """Yield the claims to a port that can exclude the program. The kernel judges those of its own namespace."""
+def _rivals(program: TrappedProgram, port: int) -> Iterator[tuple[int, _Claim]]:
+    """Yield the holders and claims that can keep the program from a port. The kernel judges its own namespace."""
     claimant = _claimant(program)
     try:
         names = os.listdir(_directory(program))
@@ -198,7 +220,7 @@ def _rivals(program: TrappedProgram, port: int) -> Iterator[_Claim]:
         if name != _UNFINISHED and (claimant.is_exclusive or _EXCLUSIVE in name):
             number, kind, part = name.split(".")
             if int(number) not in program.members and claimant.excludes(Claimant(kind == _EXCLUSIVE, part)):
-                yield from _read(f"{_directory(program)}/{name}", port)
+                yield from ((int(number), claim) for claim in _read(f"{_directory(program)}/{name}", port))
 
 
 def _read(path: str, port: int | None = None) -> Iterable[_Claim]:
