@@ -6,8 +6,11 @@ from pathlib import Path
 import pytest
 
 from appswitch.control.errors import SwitchError
+from appswitch.features.apps import checkout_reports
 from appswitch.features.apps.file import checkout_paths, git_layout, loader
+from appswitch.features.apps.plan import Plan
 from appswitch.features.apps.remembered import RememberedSetting, SettingKind
+from appswitch.features.apps.sandbox.settings import SandboxSettings
 from support.needs import need
 
 SETTING = SettingKind("tests", "the value", "give it again")
@@ -66,6 +69,16 @@ def test_a_separate_git_directory_shares_its_settings_and_keeps_those_of_the_pre
     setting(main, tmp_path).write({"value": 2})
     assert [value(each, tmp_path) for each in (main, fix)] == [2, 2]
     assert git_layout.checkout_roots(main) == [main, fix]
+
+
+@pytest.mark.security
+def test_a_confined_copy_cannot_claim_the_checkout_around_it(tmp_path: Path) -> None:
+    main = repository(tmp_path / "shop")
+    agent = worktree(main, main / ".worktrees/agent")
+    (agent / ".git").unlink()
+    plan = Plan("agent.shop", str(agent / "app.toml"), {}, {}, [])
+    assert checkout_reports.own_root(plan) == main
+    assert checkout_reports.own_root(plan._replace(sandbox=SandboxSettings(str(agent)))) == agent
 
 
 @pytest.mark.parametrize(

@@ -27,11 +27,16 @@ def report(run_dir: RunDir, plan: Plan) -> None:
     """Report the checkouts of a plan's repository. Raises SwitchError if the switch does not answer."""
     folder = Path(plan.file).parent
     if not releases.link_in(folder):
-        _send(run_dir, plan.digest, plan.application, git_layout.checkout_roots(folder))
+        _send(run_dir, plan.digest, plan.application, [own_root(plan), *git_layout.checkout_roots(folder)])
+
+
+def own_root(plan: Plan) -> Path:
+    """Return the folder whose clients reach a copy. A confined one could remove its `.git` to get a larger one."""
+    return Path(plan.sandbox.folder) if plan.sandbox else git_layout.root_of(Path(plan.file).parent)
 
 
 def _send(run_dir: RunDir, digest: str, application: str, roots: list[Path]) -> None:
-    request = ReportCheckouts(file=digest, application=application, roots=list(map(str, roots)))
+    request = ReportCheckouts(file=digest, application=application, roots=list(dict.fromkeys(map(str, roots))))
     with suppress(client.Refused):  # the previous release's switch does not route by folder
         client.request(run_dir, request)
 
@@ -43,7 +48,7 @@ class CheckoutWatch:
         """Raises OSError if this user has no inotify instance left."""
         self._run_dir, self._digest, self._application = run_dir, plan.digest, plan.application
         folder = Path(plan.file).parent
-        self._own_root = git_layout.root_of(folder)
+        self._own_root = own_root(plan)
         #: The copy's folder, wherever it is moved.
         self._folder_fd = os.open(folder, os.O_PATH | os.O_CLOEXEC)
         self._inotify = inotify.create()
@@ -72,7 +77,7 @@ class CheckoutWatch:
             self._watch(place.common_dir / "worktrees", _CHANGES)
             for git_dir in git_layout.worktree_git_dirs(place.common_dir):
                 self._watch(git_dir, _CHANGES)
-        roots = list(dict.fromkeys([self._own_root, *git_layout.checkout_roots(folder)]))
+        roots = [self._own_root, *git_layout.checkout_roots(folder)]
         try:
             _send(self._run_dir, self._digest, self._application, roots)
         except SwitchError:
