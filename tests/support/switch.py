@@ -268,6 +268,8 @@ class Switch:
             problems += self._down()
         finally:
             problems += self._remove_leftovers()
+            for link in self.work.glob(".local/state/appswitch/apps/*/*/tmp"):  # the copies' own TMPDIR
+                shutil.rmtree(link.readlink(), ignore_errors=True)
             shutil.rmtree(self.base)
         assert not problems, "\n".join([*problems, told])
 

@@ -16,7 +16,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RUN_DIR_VARIABLE
 from appswitch.control.requests import AddFault, ListFlows, ManagePolicy
-from appswitch.features.apps import logs
+from appswitch.features.apps import logs, temporary_folder
 from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE
 from appswitch.features.apps.state import StateDir
 from appswitch.features.forward.job import Job, PortForward
@@ -264,6 +264,7 @@ class Network:
             with suppress(SwitchError):  # nothing may have started
                 app.stop()
             raise
+        self._cleanup.callback(temporary_folder.remove, self._state_of(app).path)
         self._cleanup.callback(app.stop)
         self.started.append(app)
         for port in dict.fromkeys(_BUSY_PORT.findall(self._recent_output(app))):
@@ -380,9 +381,12 @@ class Network:
         """Return when the `with` block began, by the real clock."""
         return float(self._manager.call("wall_time", monotonic=self._opened_at))
 
+    def _state_of(self, app: RunningApp) -> StateDir:
+        return StateDir(self._manager.run_dir, app.name, f"{self._manager.private}/state/appswitch")
+
     def _recent_output(self, app: RunningApp) -> str:
         """Return the lines that an application has logged since the `with` block began."""
-        folder = StateDir(self._manager.run_dir, app.name, f"{self._manager.private}/state/appswitch").logs
+        folder = self._state_of(app).logs
         since = self._opening_time()
         lines = logs.read(folder, [path.stem for path in folder.glob("*.log")], None)
         return "\n".join(f"{line.name} | {logs.COLOR.sub('', line.text)}" for line in lines if line.time >= since)
