@@ -66,6 +66,12 @@ def path_of(pid: int | str) -> str:
         return next((line[3:].rstrip("\n") for line in groups if line.startswith("0::")), "")
 
 
+def membership(pid: int) -> bytes:
+    """Return a value that changes when a process moves to another control group. Raises OSError."""
+    with open(f"/proc/{pid}/cgroup", "rb", buffering=0) as groups:
+        return groups.read()
+
+
 def directories_of(pid: int) -> list[str]:
     """Return the directories of a process's control groups, of both cgroup versions. Raises OSError."""
     with open(f"/proc/{pid}/cgroup") as membership, open("/proc/mounts") as mounts:

@@ -26,7 +26,7 @@ from functools import partial
 from appswitch.linux.arch import NR
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.isolation import control_groups
-from appswitch.linux.process import procfs, sleepers, waiting_threads
+from appswitch.linux.process import sleepers, waiting_threads
 from appswitch.linux.process.waiting_threads import UNINTERRUPTIBLE, Pending
 from appswitch.linux.syscalls import ptrace
 from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR, ERESTARTSYS
@@ -54,7 +54,7 @@ class _Watched:
     waiting: WaitingCall
     pid: int
     pending: Pending | None = None
-    control_groups: str = ""
+    membership: bytes = b""
     freezer_files: Sequence[str] = ()
 
 
@@ -204,8 +204,8 @@ def _is_wanted(watched: _Watched) -> bool:
         return True
     if earlier is not None and (pending.shared & earlier.shared or pending.tracer not in (0, earlier.tracer)):
         return True
-    if (groups := procfs.read_text(f"/proc/{tid}/cgroup")) != watched.control_groups:  # it can be moved while it waits
-        watched.control_groups, watched.freezer_files = groups, control_groups.freezer_files(tid)
+    if (groups := control_groups.membership(tid)) != watched.membership:  # it can be moved while it waits
+        watched.membership, watched.freezer_files = groups, control_groups.freezer_files(tid)
     is_stopped = pending.thread_count > 1 and waiting_threads.is_being_stopped(watched.pid, tid)
     return is_stopped or control_groups.is_freezing(watched.freezer_files)
 

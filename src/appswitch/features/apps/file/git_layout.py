@@ -25,7 +25,7 @@ class Worktree(NamedTuple):
     common_dir: Path
 
 
-class Place(NamedTuple):
+class RepositoryPlace(NamedTuple):
     """The git directory of a repository, and the path of a folder below the root of each of its checkouts."""
 
     common_dir: Path
@@ -48,23 +48,27 @@ def repository(folder: Path) -> Path:
     return outer_place(folder).common_dir
 
 
-def outer_place(folder: Path) -> Place:
+def outer_place(folder: Path) -> RepositoryPlace:
     """Return a folder's place in `repository`."""
     found = places(folder)
-    return found[-1] if found else Place(folder, Path())
+    return found[-1] if found else RepositoryPlace(folder, Path())
 
 
-def place_in_stored_files(folder: Path) -> Place:
+def place_in_stored_files(folder: Path) -> RepositoryPlace:
     """Return the place under which 0.9.0 and earlier releases have stored a folder's settings.
 
     It differs from `outer_place` in a submodule's own worktrees, and beside a separate git directory.
     """
     if releases.link_in(folder):
-        return Place(folder, Path())
+        return RepositoryPlace(folder, Path())
     if worktree := linked_worktree(folder):
-        return Place(worktree.common_dir, folder.relative_to(worktree.root))
+        return RepositoryPlace(worktree.common_dir, folder.relative_to(worktree.root))
     root = next((each for each in (folder, *folder.parents) if os.path.isdir(each / ".git")), None)
-    return Place((root / ".git").resolve(), folder.relative_to(root)) if root else Place(folder, Path())
+    return (
+        RepositoryPlace((root / ".git").resolve(), folder.relative_to(root))
+        if root
+        else RepositoryPlace(folder, Path())
+    )
 
 
 def root_of(folder: Path) -> Path:
@@ -72,16 +76,16 @@ def root_of(folder: Path) -> Path:
     return next((root for root in (folder, *folder.parents) if _common_dir(root)), folder)
 
 
-def places(folder: Path) -> list[Place]:
+def places(folder: Path) -> list[RepositoryPlace]:
     """Return a folder's place in its repository, followed by those in the repositories of which that is a submodule."""
     if releases.link_in(folder):  # each release may be a clone of its own
         return []
-    found: list[Place] = []
+    found: list[RepositoryPlace] = []
     while (common_dir := _common_dir(root := root_of(folder.parent if found else folder))) is not None:
         below = folder.relative_to(root) / (found[-1].subfolder if found else "")
         if any(place.common_dir == common_dir for place in found):
             break
-        found.append(Place(common_dir, below))
+        found.append(RepositoryPlace(common_dir, below))
         if (main_folder := _main_folder_of_submodule(common_dir)) is None:
             break
         folder = main_folder

@@ -118,7 +118,7 @@ class ClientFolders:
         wanted = f"socket:[{inode}]"
         for pid in processes if inode else ():
             try:
-                numbers = os.listdir(f"/proc/{pid}/fd")
+                numbers = procfs.descriptors(pid)
             except OSError:  # it has exited, or is another user's
                 self._known.pop(pid, None)
                 numbers = []

@@ -25,7 +25,7 @@ _NOT_RUNNING = "no copy runs in the client's folder"
 _NOT_FOUND = "the client had closed before its folder was found"
 
 
-class Destination(NamedTuple):
+class ClientDestination(NamedTuple):
     service: OpenedService
     #: The client follows the focus, so a browser must reconnect when that moves.
     is_default: bool = False
@@ -71,7 +71,7 @@ class Destinations:
             return None
         return self._targets.folders.route(client.folder, client.host_port, client.uid)
 
-    def choose(self, client: OpenedClient) -> Destination | HttpError | FolderRefusal:
+    def choose(self, client: OpenedClient) -> ClientDestination | HttpError | FolderRefusal:
         if client.host and not opening_http.is_plain(client.host):
             return self._by_url(client)
         page = client.head.page
@@ -79,15 +79,17 @@ class Destinations:
             return self._by_page(client, page, route)
         return self._by_default(client)
 
-    def _by_url(self, client: OpenedClient) -> Destination | HttpError:
+    def _by_url(self, client: OpenedClient) -> ClientDestination | HttpError:
         if client.is_tls:
             service = self._targets.named_copy(client.host, client.host_port, self._user(client))
         else:
             service = self._targets.named(client.host, client.host_port, partial(self._user, client))
         service = service or self._targets.unnamed(client.host, client.host_port, self._user(client))
-        return Destination(service) if service else self._error_without_service(client)
+        return ClientDestination(service) if service else self._error_without_service(client)
 
-    def _by_page(self, client: OpenedClient, page: Page, route: PageRoute) -> Destination | HttpError | FolderRefusal:
+    def _by_page(
+        self, client: OpenedClient, page: Page, route: PageRoute
+    ) -> ClientDestination | HttpError | FolderRefusal:
         """Choose the page's copy. A navigation gets there by a redirect, unless `localhost` leads there anyway.
 
         Its response would otherwise become a page at plain `localhost`, whose own requests go to another copy, and
@@ -101,13 +103,13 @@ class Destinations:
         if not self._targets.may_act_as_localhost(route.copy, service, client.host_port):
             return opening_http.page_is_confined(route.name)
         if not client.head.navigates_to:
-            return Destination(service)
+            return ClientDestination(service)
         if service == self.default(client):
             return self._by_default(client)
         url = self._targets.url_of(service.name, client.host_port)
         return opening_http.to_own_copy(route.name, f"{url}{client.head.navigates_to}")
 
-    def _by_default(self, client: OpenedClient) -> Destination | HttpError | FolderRefusal:
+    def _by_default(self, client: OpenedClient) -> ClientDestination | HttpError | FolderRefusal:
         head, uid = client.head, self._user(client)
         route = self._folder_route(client)
         if route and route.copy is None:
@@ -128,7 +130,7 @@ class Destinations:
             link = f"{Url(client.host, client.host_port)}{head.navigates_to}" if head.is_link else None
             return opening_http.page_is_unknown(service.name, link)
         reason = None if client.folder is None else _BY_FOLDER if route else _BY_FOCUS
-        return Destination(service, route is None, verdict is Unplaced.SERVE_ONCE, reason)
+        return ClientDestination(service, route is None, verdict is Unplaced.SERVE_ONCE, reason)
 
     def _error_without_service(self, client: OpenedClient) -> HttpError:
         user = partial(self._user, client)

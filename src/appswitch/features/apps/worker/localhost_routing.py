@@ -38,7 +38,7 @@ from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.features.apps.worker import edited_starts, focus_mark
 from appswitch.features.apps.worker.client_folders import ClientFolders
-from appswitch.features.apps.worker.destinations import Destination, Destinations, FolderRefusal
+from appswitch.features.apps.worker.destinations import ClientDestination, Destinations, FolderRefusal
 from appswitch.features.apps.worker.opened_clients import OpenedClient, StandIn
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.page_reports import PageReports
@@ -449,7 +449,7 @@ class OpenedPorts(WorkerExtension):
         else:
             self._route_to(client, destination)
 
-    def _route_to(self, client: OpenedClient, destination: Destination) -> None:
+    def _route_to(self, client: OpenedClient, destination: ClientDestination) -> None:
         service = destination.service
         self._release_end(client)
         if destination.is_default and client.is_web:
@@ -476,7 +476,9 @@ class OpenedPorts(WorkerExtension):
             self._worker.counters.add("backlog_full")
             self._refuse_routed(client, opening_http.overloaded(service.name))
 
-    def _hand_over(self, client: OpenedClient, rows: list[Service], destination: Destination) -> list[Service] | None:
+    def _hand_over(
+        self, client: OpenedClient, rows: list[Service], destination: ClientDestination
+    ) -> list[Service] | None:
         """Deliver the client, through the gateway process if its first bytes must change. Returns as `_deliver`."""
         splices = self._worker.splices
         deliver_as = partial(self._deliver, client, rows, reason=destination.reason)
