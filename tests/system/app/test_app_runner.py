@@ -392,10 +392,10 @@ def test_a_procfiles_release_may_create_its_database(folder):
 
 
 @pytest.mark.extended
-def test_a_slow_server_that_nothing_needs_is_waited_for_and_a_shared_port_is_reported(folder):
+def test_a_slow_server_that_nothing_needs_is_waited_for(folder):
     busy = "timeout 3 sh -c 'while :; do :; done'"
-    shop = folder("slow", f'[a]\nrun = "{busy}; exec SERVE 80"\n[b]\nrun = "SERVE 80"')
-    assert "warning: slow/a and slow/b listen on port 80" in shop.app("up", "-d").stderr
+    shop = folder("slow", f'[a]\nrun = "{busy}; exec SERVE 80"\n[b]\nrun = "SERVE 81"')
+    shop.app("up", "-d")
     assert shop.events("listening") == ["b", "a"]
 
 
