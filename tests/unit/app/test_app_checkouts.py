@@ -77,8 +77,14 @@ def test_a_confined_copy_cannot_claim_the_checkout_around_it(tmp_path: Path) -> 
     agent = worktree(main, main / ".worktrees/agent")
     (agent / ".git").unlink()
     plan = Plan("agent.shop", str(agent / "app.toml"), {}, {}, [])
-    assert checkout_reports.own_root(plan) == main
-    assert checkout_reports.own_root(plan._replace(sandbox=SandboxSettings(str(agent)))) == agent
+    assert checkout_reports.roots_of(plan)[0] == main
+    assert checkout_reports.roots_of(plan._replace(sandbox=SandboxSettings(str(agent))))[0] == agent
+
+
+def test_a_confined_subfolder_is_no_second_checkout(tmp_path: Path) -> None:
+    (web := repository(tmp_path / "shop") / "web").mkdir()
+    plan = Plan("web", str(web / "app.toml"), {}, {}, [], SandboxSettings(str(web)))
+    assert checkout_reports.roots_of(plan) == [web]
 
 
 @pytest.mark.parametrize(

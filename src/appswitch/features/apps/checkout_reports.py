@@ -27,12 +27,16 @@ def report(run_dir: RunDir, plan: Plan) -> None:
     """Report the checkouts of a plan's repository. Raises SwitchError if the switch does not answer."""
     folder = Path(plan.file).parent
     if not releases.link_in(folder):
-        _send(run_dir, plan.digest, plan.application, [own_root(plan), *git_layout.checkout_roots(folder)])
+        _send(run_dir, plan.digest, plan.application, roots_of(plan))
 
 
-def own_root(plan: Plan) -> Path:
-    """Return the folder whose clients reach a copy. A confined one could remove its `.git` to get a larger one."""
-    return Path(plan.sandbox.folder) if plan.sandbox else git_layout.root_of(Path(plan.file).parent)
+def roots_of(plan: Plan) -> list[Path]:
+    """Return the folder whose clients reach a copy, followed by the repository's other checkouts.
+
+    A confined copy has only its application's folder, because it could remove its `.git` to get a larger one.
+    """
+    root, *others = git_layout.checkout_roots(Path(plan.file).parent)
+    return [Path(plan.sandbox.folder) if plan.sandbox else root, *others]
 
 
 def _send(run_dir: RunDir, digest: str, application: str, roots: list[Path]) -> None:
@@ -48,7 +52,8 @@ class CheckoutWatch:
         """Raises OSError if this user has no inotify instance left."""
         self._run_dir, self._digest, self._application = run_dir, plan.digest, plan.application
         folder = Path(plan.file).parent
-        self._own_root = own_root(plan)
+        self._own_root = roots_of(plan)[0]
+        self._first_checkout = git_layout.root_of(folder)
         #: The copy's folder, wherever it is moved.
         self._folder_fd = os.open(folder, os.O_PATH | os.O_CLOEXEC)
         self._inotify = inotify.create()
@@ -77,7 +82,7 @@ class CheckoutWatch:
             self._watch(place.common_dir / "worktrees", _CHANGES)
             for git_dir in git_layout.worktree_git_dirs(place.common_dir):
                 self._watch(git_dir, _CHANGES)
-        roots = [self._own_root, *git_layout.checkout_roots(folder)]
+        roots = [self._own_root, *(root for root in git_layout.checkout_roots(folder) if root != self._first_checkout)]
         try:
             _send(self._run_dir, self._digest, self._application, roots)
         except SwitchError:
