@@ -16,33 +16,33 @@ Files that outlive a switch:
     `trust export`           0.3.0                       features/secure/trust/certificates.py
     the audit log            0.4.0                       features/secure/files/audit_log.py
     unserved programs        0.2.0                       switch/unserved_programs.py
-    an application's state   0.3.0                       features/apps/state.py
-    its env files            0.4.0                       features/apps/state.py
-    remembered host ports    0.4.0                       features/apps/host_ports.py
-    a copy's origin          0.5.0                       features/apps/state.py
-    its application          0.9.0                       features/apps/state.py
+    an application's state   0.3.0                       app/store/state.py
+    its env files            0.4.0                       app/store/state.py
+    remembered host ports    0.4.0                       app/host_ports.py
+    a copy's origin          0.5.0                       app/store/state.py
+    its application          0.9.0                       app/store/state.py
     links to state homes     0.5.0                       control/state_homes.py
     the runtime's settings   0.2.0                       features/containers/install.py, native/container/runc.c
     compose.json             0.5.0   COMPOSE_FILE        features/containers/supervisor/local_services.py
-    an application's sandbox 0.5.0   SANDBOX_FILE        features/apps/sandbox/store.py
-    the sandbox of a link    0.6.0   SANDBOX_FILE        features/apps/sandbox/store.py
-    a host's set of parts    0.6.0   PART_SET_FILE       features/apps/part_set.py
+    an application's sandbox 0.5.0   SANDBOX_FILE        app/sandbox/store.py
+    the sandbox of a link    0.6.0   SANDBOX_FILE        app/sandbox/store.py
+    a host's set of parts    0.6.0   PART_SET_FILE       app/store/part_set.py
     part-hosts.json          0.6.0   PART_HOSTS_FILE     features/apps/supervisor/part_hosts.py
     labels from an image     0.5.0   LABELS_FILE         features/containers/engines/saved_labels.py
     a profile's home's name  0.6.0                       model/options/profile.py
     the links of a home      0.6.0                       features/sandbox/launch/lasting_home.py
-    browser.json             0.9.0                       features/apps/browse/profiles.py
+    browser.json             0.9.0                       app/browse/profiles.py
     a remembered command     0.9.0   COMMAND_FILE        cli/commands/app/remembered_commands.py
     its checkout             0.10.0                      cli/commands/app/remembered_commands.py
-    a copy's link to TMPDIR  0.10.0                      features/apps/temporary_folder.py
-    a sandbox's command      0.9.0                       features/apps/sandbox/store.py
-    a running copy's command 0.9.0                       features/apps/state.py
+    a copy's link to TMPDIR  0.10.0                      app/store/temporary_folder.py
+    a sandbox's command      0.9.0                       app/sandbox/store.py
+    a running copy's command 0.9.0                       app/store/state.py
     the choice of --docker   0.9.0   DOCKER_OPTION_FILE  cli/commands/app/docker.py
-    a copy's Docker token    0.9.0                       features/docker/identity.py
-    its record               0.9.0                       features/docker/identity.py
+    a copy's Docker token    0.9.0                       app/store/identity.py
+    its record               0.9.0                       app/store/identity.py
     its labels and prefix    0.9.0                       features/docker/names.py
     the containers it used   0.9.0                       features/docker/usage.py
-    its Docker status        0.9.0                       features/apps/docker_status.py
+    its Docker status        0.9.0                       app/store/docker_status.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:
 
@@ -91,9 +91,9 @@ Between the processes of one host:
     worker and tracer                            channel/tracer_protocol.py
     worker and signal tracer                     channel/signal_tracer_protocol.py
     notices for a runner                         channel/notices.py
-    a command and its runner                     features/apps/runner/server.py
-    a sandbox and its runner                     features/apps/runner/sandbox_requests.py
-    a command and a window                       features/apps/browse/proxy.py
+    a command and its runner                     app/runner/server.py
+    a sandbox and its runner                     app/runner/sandbox_requests.py
+    a command and a window                       app/browse/proxy.py
     its proxy and dialer                         features/apps/browse/dialer.py
     runner and Docker proxy                      features/docker/link.py
     a forwarder's job                            features/forward/job.py

@@ -2,7 +2,7 @@
 
 import signal
 
-from appswitch.features.apps.file.document import STOP_SIGNALS, stop_signal_named
+from appswitch.app.file.document import STOP_SIGNALS, stop_signal_named
 
 
 def signal_number(keyword: str, value: int | str) -> int:

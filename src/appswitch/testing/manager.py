@@ -15,12 +15,12 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
+from appswitch.app.parts import readiness
+from appswitch.app.parts.process_tree import STEP_INTERVAL, ProcessTree
+from appswitch.app.parts.readiness import ObservedProgram
 from appswitch.control import client, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest, ListPrograms, StopSwitch
-from appswitch.features.apps import readiness
-from appswitch.features.apps.process_tree import STEP_INTERVAL, ProcessTree
-from appswitch.features.apps.readiness import ObservedProgram
 from appswitch.linux.isolation.program_cgroup import namespace_of
 from appswitch.linux.process import procfs, program_processes, signalling
 from appswitch.testing.manager_client import ManagerClient

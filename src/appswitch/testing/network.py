@@ -12,13 +12,14 @@ from datetime import datetime
 from pathlib import Path
 from typing import Any, Literal, Self, Unpack, overload
 
+from appswitch.app import logs
+from appswitch.app.plan import OPTIONAL_PORTS_VARIABLE
+from appswitch.app.store import temporary_folder
+from appswitch.app.store.state import StateDir
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RUN_DIR_VARIABLE
 from appswitch.control.requests import AddFault, ListFlows, ManagePolicy
-from appswitch.features.apps import logs, temporary_folder
-from appswitch.features.apps.plan import OPTIONAL_PORTS_VARIABLE
-from appswitch.features.apps.state import StateDir
 from appswitch.features.forward.job import Job, PortForward
 from appswitch.features.forward.listeners import listen_privately
 from appswitch.linux.sockets import end_hold, sock_diag

@@ -5,10 +5,10 @@ import subprocess
 from contextlib import suppress
 from typing import Any, Literal
 
+from appswitch.app.parts.readiness import Observation, observe
 from appswitch.control import client
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ListServices
-from appswitch.features.apps.readiness import Observation, observe
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.states import UP
 from appswitch.testing.process import NotReadyError, RunningProgram, now, tail

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from appswitch.features.apps.process_tree import STOP_TIMEOUT
+from appswitch.app.parts.process_tree import STOP_TIMEOUT
 from support.needs import need
 from support.program import wait_until
 from system.app.deploys import API, MIGRATE, MIGRATED_API, progress, rolled, site_on, wait_said

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.features.apps.runner.exits import privilege_hints
+from appswitch.app.runner.exits import privilege_hints
 from appswitch.launch.privileged_programs import PODMAN, SNAP, SUDO, advice_for_command
 from support.modes import ORDINARY
 from support.switch import PATH

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from appswitch.features.apps import discovery
+from appswitch.app.copy import discovery
 from support.needs import need
 from support.program import wait_until
 from system.app.workstation import workstation

@@ -9,7 +9,7 @@ from functools import partial
 
 import pytest
 
-from appswitch.features.apps.logs import MAX_LOG_SIZE
+from appswitch.app.logs import MAX_LOG_SIZE
 from support.program import DEADLINE, wait_until
 from system.app.fixtures import folder_on, own_host
 from system.app.folders import browse

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.features.apps import systemd
-from appswitch.features.apps.file import loader
+from appswitch.app import systemd
+from appswitch.app.file import loader
 from support.command import installed_command
 from support.modes import Person
 from support.needs import need

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from appswitch.features.apps.process_tree import ProcessTree
+from appswitch.app.parts.process_tree import ProcessTree
 from appswitch.linux.isolation import apparmor_label
 from appswitch.linux.process import signalling
 

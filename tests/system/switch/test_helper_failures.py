@@ -34,7 +34,7 @@ def test_no_process_exits_in_a_finally_clause_that_would_hide_an_exception():
     source = Path(appswitch.__file__).parent
     exits = re.compile(r"finally:\s+os\._exit\(")
     found = {str(path.relative_to(source)) for path in source.rglob("*.py") if exits.search(path.read_text())}
-    reporting = {"linux/process/forked.py", "features/apps/command.py"}
+    reporting = {"linux/process/forked.py", "app/command.py"}
     entering_namespaces = {"linux/isolation/other_namespace.py", "switch/supervisor/programs/mount_namespaces.py"}
     assert found - entering_namespaces == reporting
 

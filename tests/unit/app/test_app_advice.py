@@ -2,10 +2,11 @@
 
 import pytest
 
-from appswitch.features.apps import gradle, listing
-from appswitch.features.apps.file import loader
-from appswitch.features.apps.readiness import Observation, ObservedListener
-from appswitch.features.apps.runner import warnings
+from appswitch.app import gradle
+from appswitch.app.file import loader
+from appswitch.app.parts import listing
+from appswitch.app.parts.readiness import Observation, ObservedListener
+from appswitch.app.runner import warnings
 
 WEB = {"Procfile": "web: ./gradlew run"}
 WITH_HOME = '[api]\nrun = "./start"\nenv = { GRADLE_USER_HOME = "home" }\n'

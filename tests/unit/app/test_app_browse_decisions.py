@@ -6,8 +6,9 @@ import socket
 
 import pytest
 
+from appswitch.app.browse import browsers, policies, urls
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.browse import browsers, policies, socks, upstream, urls
+from appswitch.features.apps.browse import socks, upstream
 from appswitch.features.apps.browse.socks import SocksTarget
 from appswitch.features.apps.browse.upstream import UpstreamProxies
 

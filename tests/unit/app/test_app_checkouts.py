@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.app import checkout_reports
+from appswitch.app.file import checkout_paths, git_layout, loader
+from appswitch.app.plan import Plan
+from appswitch.app.sandbox.settings import SandboxSettings
+from appswitch.app.store.remembered import RememberedSetting, SettingKind
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import checkout_reports
-from appswitch.features.apps.file import checkout_paths, git_layout, loader
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.remembered import RememberedSetting, SettingKind
-from appswitch.features.apps.sandbox.settings import SandboxSettings
 from support.needs import need
 
 SETTING = SettingKind("tests", "the value", "give it again")

@@ -6,15 +6,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from appswitch.app import plan, status, systemd
+from appswitch.app.file import loader
+from appswitch.app.parts import drains, readiness
+from appswitch.app.parts.readiness import Observation, ObservedListener, ObservedProgram
+from appswitch.app.runner.deploy_order import InstanceFacts, PartFacts, Replacement, due
+from appswitch.app.runner.instance import PartInstance
+from appswitch.app.runner.updates import DeployRequest, update_for
+from appswitch.app.status import DeployStatus, InstanceStatus
 from appswitch.cli.commands.app import deploy
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import drains, plan, readiness, status, systemd
-from appswitch.features.apps.file import loader
-from appswitch.features.apps.readiness import Observation, ObservedListener, ObservedProgram
-from appswitch.features.apps.runner.deploy_order import InstanceFacts, PartFacts, Replacement, due
-from appswitch.features.apps.runner.instance import PartInstance
-from appswitch.features.apps.runner.updates import DeployRequest, update_for
-from appswitch.features.apps.status import DeployStatus, InstanceStatus
 
 
 def part(key, *serving, **facts):

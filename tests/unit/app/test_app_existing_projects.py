@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.app import servers
+from appswitch.app.file import dotenv, loader, reading
+from appswitch.app.file.document import FileError
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import servers
-from appswitch.features.apps.file import dotenv, loader, reading
-from appswitch.features.apps.file.document import FileError
 
 PART = '[a]\nrun = "x"\n'
 

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from appswitch.app.file import app_toml, loader, planner
+from appswitch.app.file.document import FileError, shell_command
+from appswitch.app.plan import needed
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.file import app_toml, loader, planner
-from appswitch.features.apps.file.document import FileError, shell_command
-from appswitch.features.apps.plan import needed
 
 PART = '[a]\nrun = "x"\n'
 

@@ -5,10 +5,10 @@ from contextlib import closing
 
 import pytest
 
+from appswitch.app import host_ports as plan_ports
+from appswitch.app.file import loader
 from appswitch.channel import notices
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import host_ports as plan_ports
-from appswitch.features.apps.file import loader
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.options import decide
 from appswitch.model.address import pack

@@ -2,11 +2,12 @@
 
 import pytest
 
-from appswitch.features.apps import hostnames, readiness
-from appswitch.features.apps.file import loader
-from appswitch.features.apps.file.document import FileError
-from appswitch.features.apps.readiness import Observation
-from appswitch.features.apps.runner import dependencies, warnings
+from appswitch.app import hostnames
+from appswitch.app.file import loader
+from appswitch.app.file.document import FileError
+from appswitch.app.parts import readiness
+from appswitch.app.parts.readiness import Observation
+from appswitch.app.runner import dependencies, warnings
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import check_name
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.features.apps.reconcile import Decision, Existing, Misfit, Origin, Wanted, decide
+from appswitch.app.copy.reconcile import Decision, Existing, Misfit, Origin, Wanted, decide
 from appswitch.linux.folder_id import FolderId
 
 HERE = FolderId(1, 10, "aa")

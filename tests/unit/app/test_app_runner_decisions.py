@@ -4,16 +4,16 @@ import math
 
 import pytest
 
+from appswitch.app.file.document import EXTERNAL, ONCE, RUN
+from appswitch.app.parts.readiness import Observation
+from appswitch.app.plan import Part, select
+from appswitch.app.runner import dependencies, warnings
+from appswitch.app.runner.polling import PortWatch
+from appswitch.app.runner.typed_input import debugger_prompt
+from appswitch.app.status import InstanceStatus
+from appswitch.app.store.state import CopyRecord
 from appswitch.cli.commands.app.stop import idle_message
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.file.document import EXTERNAL, ONCE, RUN
-from appswitch.features.apps.plan import Part, select
-from appswitch.features.apps.readiness import Observation
-from appswitch.features.apps.runner import dependencies, warnings
-from appswitch.features.apps.runner.polling import PortWatch
-from appswitch.features.apps.runner.typed_input import debugger_prompt
-from appswitch.features.apps.state import CopyRecord
-from appswitch.features.apps.status import InstanceStatus
 from appswitch.model.routing import localhost_urls
 
 

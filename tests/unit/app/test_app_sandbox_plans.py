@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.app.plan import Plan
 from appswitch.cli.commands import run
 from appswitch.cli.commands.app import COMMAND
 from appswitch.cli.commands.app import copy as app_copy
@@ -16,7 +17,6 @@ from appswitch.cli.parsing import options
 from appswitch.cli.parsing.options import UsageError
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.plan import Plan
 from appswitch.model.options import run_arguments
 from appswitch.switch.program_request import check_request
 

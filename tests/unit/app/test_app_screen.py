@@ -4,10 +4,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.cli.commands.app.output import color_states
+from appswitch.app import logs
+from appswitch.app.output import color_states
+from appswitch.app.runner.screen import MAX_LINE, Screen
 from appswitch.cli.output.formatting import table
-from appswitch.features.apps import logs
-from appswitch.features.apps.runner.screen import MAX_LINE, Screen
 
 #: A second without output.
 PAUSE = None

@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from appswitch.features.apps import remote_parts
-from appswitch.features.apps.file import app_toml
-from appswitch.features.apps.file.document import FileError
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.readiness import Observation
+from appswitch.app.file import app_toml
+from appswitch.app.file.document import FileError
+from appswitch.app.parts import remote_parts
+from appswitch.app.parts.readiness import Observation
+from appswitch.app.plan import Plan
 from appswitch.model.apps import singletons
 from appswitch.model.apps.singletons import Assignment
 from appswitch.table import codec

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.app import servers
+from appswitch.app.file import loader, start_command
+from appswitch.app.host_ports import RememberedPorts
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import servers
-from appswitch.features.apps.file import loader, start_command
-from appswitch.features.apps.host_ports import RememberedPorts
 
 DEV = '{"scripts": {"dev": "x"}}'
 

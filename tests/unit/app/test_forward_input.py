@@ -2,9 +2,9 @@
 
 import pytest
 
-from appswitch.features.apps.file import loader
-from appswitch.features.apps.file.document import FileError
-from appswitch.features.apps.sandbox import permissions
+from appswitch.app.file import loader
+from appswitch.app.file.document import FileError
+from appswitch.app.sandbox import permissions
 from appswitch.features.forward import job, ssh
 from appswitch.features.forward.job import ForwardError
 from appswitch.model.options import health

@@ -6,13 +6,13 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.app.file import reading
 from appswitch.cli.commands import container, trust
 from appswitch.cli.commands.policy.command import _read_policy
 from appswitch.cli.parsing import options
 from appswitch.cli.profiles import files as profiles
 from appswitch.cli.settings import file as settings_file
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.file import reading
 from appswitch.launch import allow_list_file, password_file
 from appswitch.text import saved_text
 

@@ -7,8 +7,9 @@ import shutil
 
 import pytest
 
-from appswitch.features.docker import contexts, identity
-from appswitch.features.docker.identity import Fate, GitCheckout
+from appswitch.app.store import identity
+from appswitch.app.store.identity import Fate, GitCheckout
+from appswitch.features.docker import contexts
 from appswitch.features.docker.settings import DockerError
 
 

@@ -2,9 +2,9 @@
 
 import pytest
 
+from appswitch.app.file import loader
 from appswitch.cli.commands.policy.allow_list import SuggestedList
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.file import loader
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.options import decide
 from appswitch.launch import allow_list_file

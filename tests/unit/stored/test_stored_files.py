@@ -10,23 +10,23 @@ from pathlib import Path
 import pytest
 
 from appswitch import formats, release
+from appswitch.app.browse.profiles import BrowserDir, all_dirs
+from appswitch.app.host_ports import RememberedPorts
+from appswitch.app.sandbox.settings import SandboxSettings
+from appswitch.app.sandbox.store import ConfinementStore
+from appswitch.app.status import STOPPED, InstanceStatus
+from appswitch.app.store import docker_status, identity, state, temporary_folder
+from appswitch.app.store.part_set import PartSet
+from appswitch.app.store.remembered import RememberedSetting
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import docker, remembered_commands
 from appswitch.control import state_homes
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import docker_status, state, temporary_folder
-from appswitch.features.apps.browse.profiles import BrowserDir, all_dirs
-from appswitch.features.apps.host_ports import RememberedPorts
-from appswitch.features.apps.part_set import PartSet
-from appswitch.features.apps.remembered import RememberedSetting
-from appswitch.features.apps.sandbox.settings import SandboxSettings
-from appswitch.features.apps.sandbox.store import ConfinementStore
-from appswitch.features.apps.state import CopyRecord, StateDir
-from appswitch.features.apps.status import STOPPED, InstanceStatus
 from appswitch.features.apps.supervisor.part_hosts import PartHosts
 from appswitch.features.containers import install
 from appswitch.features.containers.engines import saved_labels
 from appswitch.features.containers.supervisor import local_services
-from appswitch.features.docker import identity, names, usage
+from appswitch.features.docker import names, usage
 from appswitch.features.docker.link import RunningContainer
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.features.sandbox.launch.lasting_home import LastingHome

@@ -1,7 +1,7 @@
 """`appswitch app`: runs an application that an app.toml or a Procfile describes.
 
 A part is one entry of that file. A copy is one running application, such as that of a git worktree. Each copy has a
-runner, a background process that starts and supervises its parts (`appswitch.features.apps.runner`).
+runner, a background process that starts and supervises its parts (`appswitch.app.runner`).
 
 `command` dispatches the subcommands to `start`, `stop`, `view` and `units`. `copy` finds the copy that is meant,
 and `switches` its switch. `placement` stops the copies that it replaces, and `old_switches` any unreachable switch in

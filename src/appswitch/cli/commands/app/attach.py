@@ -9,18 +9,18 @@ import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
+from appswitch.app import access, logs, plan, status
+from appswitch.app.file.document import format_names
+from appswitch.app.keyboard import Keyboard, PipedInput
+from appswitch.app.logs import LogLine
+from appswitch.app.output import Printer
+from appswitch.app.session import Session
+from appswitch.app.store.state import StateDir
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.request import handling_signals
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import access, logs, plan, status
-from appswitch.features.apps.file.document import format_names
-from appswitch.features.apps.keyboard import Keyboard, PipedInput
-from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.session import Session
-from appswitch.features.apps.state import StateDir
 
 #: The number of earlier lines that are shown of a single part, and of each of several.
 _CONTEXT_LINES, _CONTEXT_LINES_OF_EACH = 10, 3

@@ -1,4 +1,4 @@
-"""`appswitch app browse`: opens a browser window whose localhost is one copy's (`features/apps/browse/`)."""
+"""`appswitch app browse`: opens a browser window whose localhost is one copy's (`app/browse/`)."""
 
 import os
 import shlex
@@ -8,23 +8,25 @@ from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
+from appswitch.app.browse import browsers, policies, profiles, proxy, settings, urls, window
+from appswitch.app.browse.browsers import Browser
+from appswitch.app.browse.profiles import BrowserDir, BrowserRecord
+from appswitch.app.browse.proxy import ProxyConnection, ProxyOptions
+from appswitch.app.copy import discovery
+from appswitch.app.copy.reconcile import Origin
+from appswitch.app.file.document import format_names
+from appswitch.app.parts import listing
+from appswitch.app.sandbox.store import ConfinementStore
+from appswitch.app.session import Session
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import switches
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control import state_homes, wire
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import discovery, listing
-from appswitch.features.apps.browse import browsers, policies, profiles, proxy, settings, socks, urls, window
-from appswitch.features.apps.browse.browsers import Browser
-from appswitch.features.apps.browse.profiles import BrowserDir, BrowserRecord
-from appswitch.features.apps.browse.proxy import ProxyConnection, ProxyOptions
+from appswitch.features.apps.browse import socks
 from appswitch.features.apps.browse.upstream import UpstreamProxies
-from appswitch.features.apps.file.document import format_names
-from appswitch.features.apps.reconcile import Origin
-from appswitch.features.apps.sandbox.store import ConfinementStore
-from appswitch.features.apps.session import Session
-from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
 from appswitch.linux.isolation import apparmor_label
 from appswitch.model.sandbox.user_folders import FIREFOX

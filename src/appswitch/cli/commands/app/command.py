@@ -5,6 +5,7 @@ A part is one entry of the application file. A copy is one running instance of t
 
 import os
 
+from appswitch.app.output import OutputClosed
 from appswitch.cli.commands.app import (
     attach,
     browse,
@@ -20,7 +21,6 @@ from appswitch.cli.commands.app import (
     up_arguments,
     view,
 )
-from appswitch.cli.commands.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, Values
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand

@@ -11,6 +11,14 @@ from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from appswitch.app import session
+from appswitch.app.copy import discovery, reconcile
+from appswitch.app.copy.discovery import Copy
+from appswitch.app.file import document, env_files, loader, releases, start_command
+from appswitch.app.parts import readiness
+from appswitch.app.plan import APP_VARIABLE, OPTIONAL_PORTS_VARIABLE, Plan
+from appswitch.app.store import temporary_folder
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import remembered_commands, switches
 from appswitch.cli.commands.app.remembered_commands import RememberedCommands
 from appswitch.cli.commands.app.sandbox import Confiner, opener_for
@@ -18,11 +26,6 @@ from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import discovery, readiness, reconcile, session, temporary_folder
-from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.file import document, env_files, loader, releases, start_command
-from appswitch.features.apps.plan import APP_VARIABLE, OPTIONAL_PORTS_VARIABLE, Plan
-from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.launch import confine
 from appswitch.linux.isolation import program_cgroup
 from appswitch.linux.process import procfs

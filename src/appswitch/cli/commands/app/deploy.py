@@ -7,15 +7,15 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.cli.commands.app.output import Printer
+from appswitch.app import status
+from appswitch.app.file.document import ONCE, format_names
+from appswitch.app.output import Printer
+from appswitch.app.plan import Plan
+from appswitch.app.session import Session
+from appswitch.app.status import DeployStatus, InstanceStatus, RunnerBusy
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import status
-from appswitch.features.apps.file.document import ONCE, format_names
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.session import Session
-from appswitch.features.apps.status import DeployStatus, InstanceStatus, RunnerBusy
 
 _READY_TIMEOUT, _MAX_TIMEOUT = 300.0, 86400.0
 _RETRY_INTERVAL = 0.25

@@ -6,19 +6,20 @@ from pathlib import Path
 from typing import Any
 
 from appswitch import formats
+from appswitch.app import docker_plan
+from appswitch.app.file import git_layout, loader, releases
+from appswitch.app.plan import Plan
+from appswitch.app.store import docker_status, identity
+from appswitch.app.store.identity import Fate, GitCheckout, Record
+from appswitch.app.store.remembered import RememberedSetting, SettingKind
+from appswitch.app.store.state import StateDir
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import switches
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import docker_plan, docker_status
-from appswitch.features.apps.file import git_layout, loader, releases
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.remembered import RememberedSetting, SettingKind
-from appswitch.features.apps.state import StateDir
-from appswitch.features.docker import contexts, housekeeping, identity
-from appswitch.features.docker.identity import Fate, GitCheckout, Record
+from appswitch.features.docker import contexts, housekeeping
 from appswitch.features.docker.names import OWNER_LABEL, Names, name_of
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
 

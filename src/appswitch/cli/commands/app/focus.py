@@ -1,5 +1,7 @@
 """`appswitch app focus`: chooses the copy (one running application) that the host's plain `localhost` leads to."""
 
+from appswitch.app.parts import readiness
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.output.formatting import report
@@ -7,8 +9,6 @@ from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import SetFocus
-from appswitch.features.apps import readiness
-from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.apps.url_names import SUFFIX, url_label
 
 

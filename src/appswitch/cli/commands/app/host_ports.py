@@ -8,15 +8,15 @@ The option adds to the file's `host-ports`, so the parts reach the ports of both
 from contextlib import suppress
 from pathlib import Path
 
+from appswitch.app.host_ports import RememberedPorts, added, in_use
+from appswitch.app.plan import Plan
+from appswitch.app.store.state import StateDir
 from appswitch.cli.commands.app import switches
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ForgetPorts
-from appswitch.features.apps.host_ports import RememberedPorts, added, in_use
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.state import StateDir
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
 

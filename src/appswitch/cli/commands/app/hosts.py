@@ -8,6 +8,14 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 
+from appswitch.app import status
+from appswitch.app.file.document import RUN
+from appswitch.app.parts import readiness, remote_parts
+from appswitch.app.parts.remote_parts import ClusterParts
+from appswitch.app.plan import Part, Plan
+from appswitch.app.runner import warnings
+from appswitch.app.store.part_set import PartSet
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import switches
 from appswitch.cli.main import print_stderr, warn
@@ -16,13 +24,6 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import AssignSingletons, CheckPartClaims
-from appswitch.features.apps import readiness, remote_parts, status
-from appswitch.features.apps.file.document import RUN
-from appswitch.features.apps.part_set import PartSet
-from appswitch.features.apps.plan import Part, Plan
-from appswitch.features.apps.remote_parts import ClusterParts
-from appswitch.features.apps.runner import warnings
-from appswitch.features.apps.state import CopyRecord, StateDir
 
 FORCE = Option("--force", "", "move a singleton to this host, although another host has it")
 FORGET = Option("--forget-parts", "", "forget the parts that --only has named on this host")

@@ -11,18 +11,18 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import closing
 from typing import NoReturn
 
+from appswitch.app import plan, status
+from appswitch.app.logs import LogLine
+from appswitch.app.output import Printer
+from appswitch.app.session import Session
 from appswitch.cli.commands.app import deploy, view
 from appswitch.cli.commands.app.deploy import DeployOptions
-from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.request import wait_or_interrupt
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.parsing.options import Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ConnectToRunner
-from appswitch.features.apps import plan, status
-from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.session import Session
 from appswitch.launch import confine, execution
 
 #: These options would choose another copy, or change its plan.

@@ -3,10 +3,10 @@
 from collections.abc import Collection
 from contextlib import closing
 
+from appswitch.app.session import IncompatibleRunner, Session
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import Values
-from appswitch.features.apps.session import IncompatibleRunner, Session
 
 _TIMEOUT = 20.0
 

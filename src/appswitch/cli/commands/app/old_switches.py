@@ -9,16 +9,16 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
 from urllib.parse import urlsplit
 
+from appswitch.app.copy import discovery
+from appswitch.app.copy.discovery import Copy
+from appswitch.app.plan import Plan
+from appswitch.app.session import IncompatibleRunner, Session
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import switches
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import Values
 from appswitch.control import client, paths
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import discovery
-from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.session import IncompatibleRunner, Session
-from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.model.identity import Refusal
 from appswitch.model.options import exposure
 from appswitch.switch import unreachable

@@ -9,14 +9,14 @@ import os
 from contextlib import closing
 from pathlib import Path
 
+from appswitch.app.copy.discovery import Copy
+from appswitch.app.file import releases
+from appswitch.app.session import Session
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import inside, sandbox
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.file import releases
-from appswitch.features.apps.session import Session
 from appswitch.launch import confine
 
 #: These subcommands mean the caller's copy in any folder.

@@ -1,4 +1,4 @@
-"""Carries out the decision of `features.apps.reconcile` for the subcommands that start parts.
+"""Carries out the decision of `app.copy.reconcile` for the subcommands that start parts.
 
 It chooses the switch and the directory of a copy, and stops the copies that this one replaces.
 """
@@ -8,6 +8,13 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from appswitch.app import session, status
+from appswitch.app.copy import discovery, folder_lock, reconcile
+from appswitch.app.copy.discovery import Copy
+from appswitch.app.copy.reconcile import Existing, Wanted
+from appswitch.app.parts import readiness
+from appswitch.app.plan import Plan
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import deploy, hosts, old_switches, stop, switches
 from appswitch.cli.main import print_stderr
@@ -16,11 +23,6 @@ from appswitch.control import client, paths, state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import InheritRank
-from appswitch.features.apps import discovery, folder_lock, readiness, reconcile, session, status
-from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.reconcile import Existing, Wanted
-from appswitch.features.apps.state import CopyRecord, StateDir
 
 
 class CopyPlacement:

@@ -5,12 +5,13 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
+from appswitch.app import logs
+from appswitch.app.file.document import format_names
+from appswitch.app.parts import readiness
+from appswitch.app.plan import URL_VARIABLE
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app.request import StartRequest
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import logs, readiness
-from appswitch.features.apps.file.document import format_names
-from appswitch.features.apps.plan import URL_VARIABLE
 from appswitch.model.apps.url_names import with_host
 
 _PLAIN_URL = re.compile(r"\bhttps?://(?:localhost|127\.0\.0\.1|\[::1\]):([0-9]{1,5})\b", re.IGNORECASE)

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from appswitch import formats
+from appswitch.app.copy import discovery, reconcile
+from appswitch.app.copy.discovery import Copy
+from appswitch.app.file import checkout_paths, git_layout, loader, releases, start_command
+from appswitch.app.sandbox.store import Confinement, ConfinementStore
+from appswitch.app.store.remembered import RememberedSetting, SettingKind
 from appswitch.cli.commands.app import switches
 from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import discovery, reconcile
-from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.file import checkout_paths, git_layout, loader, releases, start_command
-from appswitch.features.apps.remembered import RememberedSetting, SettingKind
-from appswitch.features.apps.sandbox.store import Confinement, ConfinementStore
 
 _SETTING = SettingKind(
     "commands", "the start command", "give it again with `appswitch app up -- CMD`, or use --forget-command"

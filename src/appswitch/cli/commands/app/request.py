@@ -14,19 +14,21 @@ from enum import Enum, auto
 from functools import partial
 from pathlib import Path
 
+from appswitch.app import status
+from appswitch.app.logs import LogLine
+from appswitch.app.output import Printer
+from appswitch.app.parts import diagnosis, readiness
+from appswitch.app.plan import Plan
+from appswitch.app.runner import server
+from appswitch.app.session import Session, connect_or_lock
+from appswitch.app.store import state
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import deploy, docker, stop, switches
 from appswitch.cli.commands.app.deploy import DeployOptions
-from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
 from appswitch.cli.main import print_stderr, warn
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import diagnosis, readiness, state, status
-from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.runner import server
-from appswitch.features.apps.session import Session, connect_or_lock
-from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.linux.process import procfs
 
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.

@@ -7,20 +7,20 @@ import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
+from appswitch.app import host_ports as plan_ports
+from appswitch.app.file import loader, releases
+from appswitch.app.file.document import EXTERNAL, format_names
+from appswitch.app.file.reading import Opener, display_path
+from appswitch.app.plan import Plan
+from appswitch.app.sandbox import files, lists, permissions
+from appswitch.app.sandbox.permissions import Permission
+from appswitch.app.sandbox.settings import SandboxSettings
+from appswitch.app.sandbox.store import Confinement, ConfinementStore
 from appswitch.cli.commands.app import host_ports, switches
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import host_ports as plan_ports
-from appswitch.features.apps.file import loader, releases
-from appswitch.features.apps.file.document import EXTERNAL, format_names
-from appswitch.features.apps.file.reading import Opener, display_path
-from appswitch.features.apps.plan import Plan
-from appswitch.features.apps.sandbox import files, lists, permissions
-from appswitch.features.apps.sandbox.permissions import Permission
-from appswitch.features.apps.sandbox.settings import SandboxSettings
-from appswitch.features.apps.sandbox.store import Confinement, ConfinementStore
 from appswitch.launch import allow_list_file
 from appswitch.model.options import allow_list, proxy
 from appswitch.model.sandbox import environment

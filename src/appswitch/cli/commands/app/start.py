@@ -13,10 +13,17 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
+from appswitch.app import gradle, status
+from appswitch.app.command import become, run_command
+from appswitch.app.file import releases
+from appswitch.app.keyboard import Keyboard
+from appswitch.app.logs import LogLine
+from appswitch.app.output import Printer
+from appswitch.app.parts import diagnosis, readiness
+from appswitch.app.plan import APP_VARIABLE, Plan, select_instances
 from appswitch.cli.commands.app import browse, docker, host_ports, hosts, plain_urls, stop, switches, up_arguments
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app.deploy import DeployOptions
-from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.commands.app.placement import CopyPlacement
 from appswitch.cli.commands.app.request import (
     INTERRUPTS,
@@ -30,12 +37,6 @@ from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import diagnosis, gradle, readiness, status
-from appswitch.features.apps.command import become, run_command
-from appswitch.features.apps.file import releases
-from appswitch.features.apps.keyboard import Keyboard
-from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.plan import APP_VARIABLE, Plan, select_instances
 from appswitch.launch.foreground import start_child
 from appswitch.linux.process import signalling
 from appswitch.model.apps.url_names import localhost_url

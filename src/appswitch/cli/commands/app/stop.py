@@ -9,20 +9,23 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import closing, suppress
 
+from appswitch.app import access, plan, status
+from appswitch.app.copy import discovery
+from appswitch.app.copy.discovery import Copy
+from appswitch.app.logs import LogLine
+from appswitch.app.output import Printer
+from appswitch.app.parts import diagnosis, leftovers, readiness
+from appswitch.app.parts.process_tree import STOP_TIMEOUT
+from appswitch.app.session import Session, connect_or_lock
+from appswitch.app.store import state
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import browse, docker, hosts, switches
 from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app.output import Printer
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GiveUpNames
-from appswitch.features.apps import access, diagnosis, discovery, leftovers, plan, readiness, state, status
-from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.logs import LogLine
-from appswitch.features.apps.process_tree import STOP_TIMEOUT
-from appswitch.features.apps.session import Session, connect_or_lock
-from appswitch.features.apps.state import CopyRecord, StateDir
 
 _MAX_TIMEOUT = 86400.0
 

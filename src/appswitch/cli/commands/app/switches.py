@@ -4,6 +4,12 @@ import os
 from collections.abc import Sequence
 from contextlib import suppress
 
+from appswitch.app import checkout_reports
+from appswitch.app.copy import discovery
+from appswitch.app.copy.discovery import Copy
+from appswitch.app.parts import readiness
+from appswitch.app.plan import Plan
+from appswitch.app.store import state
 from appswitch.cli import which_switch
 from appswitch.cli.commands.run import find_or_start_switch
 from appswitch.cli.main import warn
@@ -12,9 +18,6 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReserveNames
-from appswitch.features.apps import checkout_reports, discovery, readiness, state
-from appswitch.features.apps.discovery import Copy
-from appswitch.features.apps.plan import Plan
 from appswitch.launch import confine
 from appswitch.model.apps.focus import MAX_REMEMBERED
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from appswitch.cli.commands.app.output import color_states
+from appswitch.app.output import color_states
 from appswitch.cli.output import layout
 from appswitch.cli.output.formatting import Row, printable, table
 

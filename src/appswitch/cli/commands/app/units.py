@@ -13,6 +13,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
+from appswitch.app import systemd
+from appswitch.app.command import become, run_command
+from appswitch.app.copy import discovery
+from appswitch.app.file import procfile, releases
+from appswitch.app.file.document import EXTERNAL, ONCE
+from appswitch.app.parts import readiness, remote_parts
+from appswitch.app.parts.readiness import Observation
+from appswitch.app.plan import Part, Plan, identity_options
+from appswitch.app.runner import dependencies, polling
+from appswitch.app.store.state import StateDir
 from appswitch.cli.autostart import own_command
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import docker, host_ports, hosts, switches
@@ -21,14 +31,6 @@ from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.apps import discovery, readiness, remote_parts, systemd
-from appswitch.features.apps.command import become, run_command
-from appswitch.features.apps.file import procfile, releases
-from appswitch.features.apps.file.document import EXTERNAL, ONCE
-from appswitch.features.apps.plan import Part, Plan, identity_options
-from appswitch.features.apps.readiness import Observation
-from appswitch.features.apps.runner import dependencies, polling
-from appswitch.features.apps.state import StateDir
 from appswitch.linux import storage
 from appswitch.model.options.host_ports import show as show_ports
 from appswitch.text.number import whole

@@ -9,6 +9,10 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from appswitch.app import status
+from appswitch.app.file import git_layout, loader, releases, start_command
+from appswitch.app.file.reading import display_path
+from appswitch.app.plan import Plan
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app.remembered_commands import RememberedCommands
 from appswitch.cli.commands.app.request import StartRequest
@@ -16,10 +20,6 @@ from appswitch.cli.commands.app.sandbox import opener_for
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps import status
-from appswitch.features.apps.file import git_layout, loader, releases, start_command
-from appswitch.features.apps.file.reading import display_path
-from appswitch.features.apps.plan import Plan
 from appswitch.text.similar import similar_names
 
 FORGET = Option("--forget-command", "", "forget the command that was given after --, and use the folder's file")

@@ -11,19 +11,21 @@ from contextlib import closing
 from functools import partial
 from itertools import islice
 
+from appswitch.app import logs
+from appswitch.app.copy import discovery
+from appswitch.app.file.document import EXTERNAL
+from appswitch.app.output import Printer, has_color
+from appswitch.app.parts import listing
+from appswitch.app.runner import warnings
+from appswitch.app.session import Session
+from appswitch.app.store.state import CopyRecord, StateDir
 from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.commands.app import hosts, stop
 from appswitch.cli.commands.app.focus import warn_of_taken_ports
-from appswitch.cli.commands.app.output import Printer, has_color
 from appswitch.cli.commands.app.tables import parts_table
 from appswitch.cli.main import print_result, print_stderr, warn
 from appswitch.cli.output.formatting import Row, report, terminal_width
 from appswitch.cli.parsing.options import UsageError, Values
-from appswitch.features.apps import discovery, listing, logs
-from appswitch.features.apps.file.document import EXTERNAL
-from appswitch.features.apps.runner import warnings
-from appswitch.features.apps.session import Session
-from appswitch.features.apps.state import CopyRecord, StateDir
 from appswitch.features.forward.job import shown_command
 from appswitch.model.apps.url_names import localhost_url
 from appswitch.text.number import whole

@@ -1,15 +1,8 @@
-"""`appswitch app browse`: a browser window whose localhost is that of one copy (docs/reference/browse.md).
+"""The *dialer*, a program of a copy that makes the connections of that copy's browser window (`app/browse/`).
 
-    browser ── SOCKS ──> proxy ── the accepted socket ──> dialer ──> the copy's localhost, and the outside
-    (outside AppSwitch)                                   (a program of the copy)
+The copy's runner starts it as `app run` starts a command, so it has the copy's sandbox and allow list, and ends with
+the copy. It listens on nothing, so no program can use it. The previous release's runner starts it by this path too.
 
-The browser is an ordinary program with a profile for each copy. `browsers` finds it, `settings` makes it use the
-proxy for everything, and `policies` finds an administrator's settings that would prevent that. `profiles` has its
-files, `urls` chooses its first page, and `window` starts it.
-
-The *proxy* (`proxy`) listens on the machine's loopback for as long as the browser runs, and admits only its user. It
-connects nowhere itself, but passes each client to the *dialer* (`dialer`). The copy's runner starts that as `app run`
-starts a command, so it has the copy's sandbox and allow list, and ends with the copy. It listens on nothing, so no
-program can use it. `socks` has the protocol, `upstream` continues through a company's proxy, and `tasks` lets each
-handshake wait without a thread.
+`socks` has the protocol, `upstream` continues through a company's proxy, and `tasks` lets each handshake wait without a
+thread.
 """

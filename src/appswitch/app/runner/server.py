@@ -1,0 +1,362 @@
+"""The main loop of an application's runner process: serves its socket, and decides when to exit.
+
+The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
+    up       {plan, named_fields, start, restart, numbers, all_at_once, spares_others, env, distributed, follow, linger,
+             detach, docker}; applies the plan and holds the application, or is refused as `busy` (`turns.py`)
+    halt     {reason}; the deploy that this command has begun replaces no further instance
+    hold     holds the application without changing it
+    keep     keeps the application up even when no command holds it
+    release  ends the command's hold; so does closing the connection, which after `detach` means `keep`
+    down     {keys, timeout, is_default}; if keys is null, all parts stop and the runner exits; a part's own timeout
+             replaces a default one
+    input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
+    allow    {targets, entries, remove}; in a sandbox, changes the allow lists with which these parts restart
+    reconnect   restarts the running parts, because a new switch has replaced theirs
+    dialer   {digest, env} with a descriptor; starts a dialer for that socket of a browser's proxy (`dialers.py`)
+    browse   {url}; opens the copy's window, and answers with a `result` event that has the exit code and the output
+    variables   answers with a `result` event that has the `env` of the last `up`, for a command under `app run`
+    watch    {follow}; only subscribes to events
+Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
+`watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
+the application's own sandbox sends to a second socket.
+
+The status tells the runner's release. A command must be able to stop a runner of any release, so `watch`, `down`, and
+the keys of the status that `Session` reads before it checks the release must never change.
+"""
+
+import os
+import select
+import signal
+import socket
+import time
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+
+from appswitch import previous_release, release
+from appswitch.app import access, logs
+from appswitch.app.checkout_reports import CheckoutWatch
+from appswitch.app.copy.reconcile import Origin
+from appswitch.app.file import git_layout
+from appswitch.app.logs import LogLine
+from appswitch.app.parts import leftovers
+from appswitch.app.plan import Plan
+from appswitch.app.runner import window_requests
+from appswitch.app.runner.clients import CommandConnection
+from appswitch.app.runner.run_commands import RunCommands
+from appswitch.app.runner.runner import Runner
+from appswitch.app.runner.sandbox_requests import MAX_CONNECTIONS, SandboxRequests
+from appswitch.app.runner.turns import Turns
+from appswitch.app.runner.updates import DeployRequest
+from appswitch.app.sandbox import lists
+from appswitch.app.status import RunnerBusy
+from appswitch.app.store.state import CopyRecord, StateDir, read_origin
+from appswitch.channel import runner_socket
+from appswitch.control import wire
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.features.docker.settings import DockerSettings
+from appswitch.installation import contents, pinning
+from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.process import vitals
+from appswitch.model.apps import app_tags
+from appswitch.model.switch_health import MIN_FREE_DESCRIPTORS
+from appswitch.switch import processes
+
+#: Seconds between two attempts to start and stop parts while descriptors have run out.
+_SHORTAGE_RETRY_DELAY = 0.05
+
+
+def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
+    """Start a runner as a daemon, by a double fork, and return a connection to it. Raises OSError if that fails."""
+    client_end, runner_end = socket.socketpair()
+    with runner_end, state.listen() as listener, open(state.runner_log, "wb") as log:
+        state.write(CopyRecord(plan.name, plan.file))
+
+        def serve() -> None:
+            pinning.pin(contents.RUN_MODULES)
+            _Server(state, plan, listener, runner_end).run()
+
+        inherited_fds = [lock, listener.fileno(), runner_end.fileno()]
+        processes.spawn_daemon(app_tags.RUNNER, serve, inherited_fds, log.fileno(), client_end.close)
+    return client_end
+
+
+def _own_connection(fd: int) -> socket.socket | None:
+    """Return an accepted connection if it is from this user or root, and else close it. Raises OSError."""
+    sock = socket.socket(fileno=fd)
+    _, uid = wire.peer_credentials(sock)
+    if uid in (0, os.geteuid()):
+        return sock
+    sock.close()
+    return None
+
+
+def _identity_if_roots(run_dir: RunDir) -> tuple[int, int] | None:
+    """Return the device and inode of a run directory that root owns. A command under `app run` cannot see the owner."""
+    with suppress(OSError):
+        if (info := os.lstat(run_dir.path)).st_uid == 0:
+            return info.st_dev, info.st_ino
+    return None
+
+
+class _Server:
+    """Connects a `Runner` to commands, signals and the state directory."""
+
+    def __init__(self, state: StateDir, plan: Plan, listener: socket.socket, first_client: socket.socket) -> None:
+        self._state, self._listener, self._loop = state, listener, EventLoop()
+        self._runner = Runner(self._loop, state.run_dir, plan, self._log)
+        self._turns = Turns(self._runner)
+        self._run_commands = RunCommands(state.run_dir, plan.digest)
+        self._origin: Origin | None = None
+        self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
+        self._clients[0].holds = self._clients[0].may_control = True
+        self._is_started = self._is_kept = self._is_ending = False
+        self._warning = ""
+        self._saved: CopyRecord | None = None
+        listener.setblocking(False)
+        Acceptor(self._loop, listener.fileno(), self._on_accept).start()
+        self._sandboxed: dict[CommandConnection, SandboxRequests] = {}
+        self._sandbox_listeners: list[socket.socket] = []
+        if plan.sandbox:
+            self._listen_to_sandbox(plan.digest)
+        self._handle_signals()
+        if git_layout.places(Path(plan.file).parent):
+            try:
+                CheckoutWatch(self._loop, state.run_dir, plan)
+            except OSError as error:
+                self._warning = (
+                    f"until the next `appswitch app up`, localhost may lead from a new worktree to {plan.name}, "
+                    f"because its repository cannot be watched ({error.strerror}): raise fs.inotify.max_user_instances"
+                )
+
+    def run(self) -> None:
+        runner, deadline = self._runner, None
+        try:
+            while self._has_work() or not (self._is_started or self._is_ending):
+                self._loop.turn(0 if runner.is_dirty else self._timeout(deadline))
+                if runner.is_dirty or (deadline and time.monotonic() >= deadline):
+                    if not vitals.can_open(MIN_FREE_DESCRIPTORS):
+                        time.sleep(_SHORTAGE_RETRY_DELAY)  # the loop goes on, because commands may close connections
+                        continue
+                    self._turns.renew()
+                    delay = runner.reconcile()
+                    deadline = None if delay is None else time.monotonic() + delay
+                    self._publish()
+            self._listener.close()
+            self._is_ending = True
+            runner.finish()
+            leftovers.wait_until_removed(self._state.run_dir, runner.plan.digest)
+            self._publish(ended=True)
+        finally:
+            for client in self._clients:
+                client.finish()
+
+    def _timeout(self, deadline: float | None) -> float | None:
+        """Return the seconds until the runner's deadline, or until it must look for commands of `app run` again."""
+        times = [] if deadline is None else [deadline]
+        if not self._runner.is_active and self._is_started and not self._outlasts_parts():
+            times.append(self._run_commands.valid_until)
+        return max(0.0, min(times) - time.monotonic()) if times else None
+
+    def _has_work(self) -> bool:
+        """Return whether a part is active, or the copy is wanted and has containers or programs of the user's."""
+        runner = self._runner
+        if runner.is_active or runner.is_dirty:
+            return True
+        is_wanted = self._is_kept or any(client.holds and client.lingers for client in self._clients)
+        return is_wanted and not self._is_ending and (self._outlasts_parts() or self._run_commands.exist())
+
+    def _outlasts_parts(self) -> bool:
+        """Return whether a program in the sandbox may still restart a part, or containers still run."""
+        return self._runner.plan.sandbox is not None or self._runner.has_containers
+
+    def _listen_to_sandbox(self, copy_digest: str) -> None:
+        try:
+            listener = runner_socket.listen(self._state.run_dir.path, copy_digest)
+        except OSError as error:
+            if not self._sandbox_listeners:  # otherwise an earlier one has the address
+                self._warning = f"`appswitch app` will not work inside the sandbox: {error.strerror}"
+        else:
+            self._sandbox_listeners.append(listener)
+            Acceptor(self._loop, listener.fileno(), self._on_sandbox_accept).start()
+
+    def _handle_signals(self) -> None:
+        """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
+        reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
+            signal.signal(signum, lambda *_: None)
+        signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
+
+        def on_signal(_: int) -> None:
+            os.read(reader, 64)
+            self._shut_down(None)
+
+        self._loop.watch(reader, select.EPOLLIN, on_signal)
+
+    def _on_accept(self, fd: int, _address: object) -> None:
+        with suppress(OSError):
+            self._state.restore_logs(self._origin)
+        with suppress(OSError):
+            if sock := _own_connection(fd):
+                self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
+
+    def _on_sandbox_accept(self, fd: int, _address: object) -> None:
+        if len(self._sandboxed) >= MAX_CONNECTIONS:
+            os.close(fd)
+            return
+        with suppress(OSError):
+            if sock := _own_connection(fd):
+                client = CommandConnection(
+                    self._loop, sock, self._on_sandbox_request, self._on_close, is_sandboxed=True
+                )
+                self._sandboxed[client] = SandboxRequests(self._state, self._runner, self._turns)
+                self._clients.append(client)
+
+    def _on_sandbox_request(self, client: CommandConnection, message: wire.Message) -> None:
+        client.begin_answer(message)
+        try:
+            client.send_result(self._sandboxed[client].answer(message, is_ending=self._is_ending))
+        except SwitchError as error:
+            client.refuse(str(error), is_busy=isinstance(error, RunnerBusy))
+        self._runner.is_dirty = True
+
+    def _on_request(self, client: CommandConnection, message: wire.Message) -> None:
+        runner = self._runner
+        if message.get("op") != "watch" and not client.may_control:
+            client.may_control = access.peer_may_control(self._state.run_dir, client.sock)
+            if not client.may_control:
+                client.refuse(access.REFUSAL)
+                return
+        client.begin_answer(message)
+        match message:
+            case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
+                plan = Plan.from_json(fields, message.get("named_fields"))
+                if docker := message.get("docker"):
+                    plan = plan._replace(docker=DockerSettings.from_json(docker))
+                numbers, all_at_once = message.get("numbers", {}), bool(message.get("all_at_once"))
+                spares_others = bool(message.get("spares_others"))
+                self._up(client, DeployRequest(plan, start, restart, env, numbers, all_at_once, spares_others), message)
+            case {"op": "halt", "reason": reason}:
+                self._turns.halt(client, reason)
+            case {"op": "input", "text": text}:
+                runner.pass_input(client.follows, text.encode("latin-1"))
+            case {"op": "allow", "targets": targets, "entries": entries, "remove": remove} if runner.plan.sandbox:
+                with suppress(ValueError):  # the list would be too long
+                    runner.change_options(lambda plan: lists.changed(plan, targets, entries, remove=remove))
+            case {"op": "reconnect"} if not self._is_ending:
+                if runner.plan.sandbox:  # the address changes if the run directory's parent was made again
+                    self._listen_to_sandbox(runner.plan.digest)
+                runner.reconnect()
+            case {"op": "dialer", "digest": runner.plan.digest, "env": env} if not self._is_ending:
+                for fd in client.received_fds[:1]:
+                    runner.start_dialer(fd, env)
+            case {"op": "browse", "url": url}:
+                on_result = partial(self._on_window, client)
+                window_requests.open_window(self._loop, self._state, runner.plan, runner.last_shell, url, on_result)
+            case {"op": "variables"}:
+                client.send_result(runner.last_shell)
+            case {"op": "hold"}:
+                client.holds = client.lingers = True
+            case {"op": "keep"}:
+                self._is_kept = True
+            case {"op": "release"}:
+                self._release(client)
+            case {"op": "down", "keys": None, "timeout": timeout}:
+                self._shut_down(None if message.get("is_default") else timeout)
+            case {"op": "down", "keys": keys, "timeout": timeout}:
+                runner.stop(keys, None if message.get("is_default") else timeout)
+        runner.is_dirty = True
+
+    def _up(self, client: CommandConnection, request: DeployRequest, message: wire.Message) -> None:
+        plan, runner = request.plan, self._runner
+        if self._is_ending or (plan.digest, plan.sandbox_digest) != (runner.plan.digest, runner.plan.sandbox_digest):
+            return
+        if plan.docker != runner.plan.docker:
+            client.refuse(f"{plan.name} runs with another choice of --docker: run `appswitch app down` first")
+            return
+        self._origin = read_origin(self._state.path) or self._origin
+        runner.browser_variable = window_requests.browser_variable(self._state, plan, request.shell or {})
+        try:
+            self._turns.apply(client, request, is_attached=not message.get("linger"))
+        except RunnerBusy as busy:
+            client.refuse(str(busy), is_busy=True)
+            return
+        self._is_started = client.holds = True
+        client.lingers = bool(message.get("linger"))
+        client.detaches = bool(message.get("detach"))
+        runner.distributed = bool(message.get("distributed"))
+
+    def _on_window(self, client: CommandConnection, exit_code: int, lines: list[str]) -> None:
+        if exit_code:  # a server that has asked for the window discards the command's output
+            for line in lines:
+                self._runner.report_for_browser(line.removeprefix("appswitch: "))
+        if client in self._clients:
+            client.send_result([exit_code, lines])
+
+    def _on_close(self, client: CommandConnection) -> None:
+        self._clients.remove(client)
+        self._turns.leave(self._sandboxed.pop(client, client))
+        self._is_kept |= client.holds and client.detaches
+        self._release(client)
+
+    def _release(self, client: CommandConnection) -> None:
+        held, client.holds = client.holds, False
+        if held and not self._is_kept and not any(other.holds for other in self._clients):
+            self._shut_down(None)
+        self._runner.is_dirty |= held
+
+    def _shut_down(self, timeout: float | None) -> None:
+        self._is_ending = True
+        self._runner.stop(None, timeout)
+
+    def _publish(self, *, ended: bool = False) -> None:
+        """Save the status if it has changed, and send it to all commands."""
+        runner, rows = self._runner, self._runner.rows()
+        record = CopyRecord(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
+        if record != self._saved:
+            try:
+                self._state.write(record)
+                self._saved = record
+            except OSError as error:  # not fatal: commands ask the runner, and `down` asks the switch
+                self._warn(error)
+        event = {
+            "event": "status",
+            "release": release.NUMBER,
+            **previous_release.RUNNER_FLAGS,
+            "file": record.file,
+            "distributed": record.distributed,
+            "warning": self._warning,
+            "parts": [row._asdict() for row in rows],
+            "kept": self._is_kept,
+            "ending": self._is_ending or (self._is_started and not self._has_work()),
+            "ended": ended,
+            "prompts": runner.prompts(),
+            "roots_run_dir": _identity_if_roots(self._state.run_dir),
+            "deploy": runner.deploy.status()._asdict(),
+            "removing": runner.is_removing,
+            "sandbox": runner.plan.sandbox_digest,
+            "docker": runner.plan.docker_digest,
+            "survivors": runner.stopper.survivors[:],
+        }
+        for client in self._clients:
+            client.send_status(event)
+
+    def _log(self, key: str, lines: list[LogLine]) -> None:
+        if lines[0].is_note:  # the runner's own message may quote a path or an error
+            lines = [line._replace(text=logs.clean(line.text)) for line in lines]
+        for client in self._clients:
+            client.send_lines(key, lines)
+        try:
+            self._state.restore_logs(self._origin)
+            logs.append(self._state.logs, key, lines)
+        except OSError as error:
+            self._warn(error)
+
+    def _warn(self, error: OSError) -> None:
+        warning = f"some output was not saved in {self._state.logs}: {error.strerror}"
+        self._runner.is_dirty |= warning != self._warning
+        self._warning = warning
