@@ -17,10 +17,10 @@ Files that outlive a switch:
     the audit log            0.4.0                       features/secure/files/audit_log.py
     unserved programs        0.2.0                       switch/unserved_programs.py
     an application's state   0.3.0                       app/store/state.py
-    its env files            0.4.0                       app/store/state.py
-    remembered host ports    0.4.0                       app/host_ports.py
-    a copy's origin          0.5.0                       app/store/state.py
-    its application          0.9.0                       app/store/state.py
+    its env files            0.4.0                       app/store/earlier_files.py
+    remembered host ports    0.4.0                       app/store/earlier_files.py
+    a copy's origin          0.5.0                       app/store/earlier_files.py
+    its application          0.9.0                       app/store/earlier_files.py
     links to state homes     0.5.0                       control/state_homes.py
     the runtime's settings   0.2.0                       features/containers/install.py, native/container/runc.c
     compose.json             0.5.0   COMPOSE_FILE        features/containers/supervisor/local_services.py
@@ -32,14 +32,15 @@ Files that outlive a switch:
     a profile's home's name  0.6.0                       model/options/profile.py
     the links of a home      0.6.0                       features/sandbox/launch/lasting_home.py
     browser.json             0.9.0                       app/browse/profiles.py
-    a remembered command     0.9.0   COMMAND_FILE        cli/commands/app/remembered_commands.py
-    its checkout             0.10.0                      cli/commands/app/remembered_commands.py
+    a remembered command     0.9.0   COMMAND_FILE        app/store/earlier_files.py
+    a copy's record          0.10.0  COPY_FILE           app/store/records.py
+    a repository's settings  0.10.0  REPOSITORY_FILE     app/store/settings.py
     a copy's link to TMPDIR  0.10.0                      app/store/temporary_folder.py
     a sandbox's command      0.9.0                       app/sandbox/store.py
-    a running copy's command 0.9.0                       app/store/state.py
-    the choice of --docker   0.9.0   DOCKER_OPTION_FILE  cli/commands/app/docker.py
-    a copy's Docker token    0.9.0                       app/store/identity.py
-    its record               0.9.0                       app/store/identity.py
+    a running copy's command 0.9.0                       app/store/earlier_files.py
+    the choice of --docker   0.9.0   DOCKER_OPTION_FILE  app/store/earlier_files.py
+    a copy's Docker token    0.9.0                       app/store/checkouts.py
+    its record               0.9.0                       app/store/earlier_files.py
     its labels and prefix    0.9.0                       features/docker/names.py
     the containers it used   0.9.0                       features/docker/usage.py
     its Docker status        0.9.0                       app/store/docker_status.py
@@ -138,6 +139,8 @@ COMPOSE_FILE = 1
 LABELS_FILE = 1
 PART_SET_FILE = 1
 PART_HOSTS_FILE = 1
+COPY_FILE = 1
+REPOSITORY_FILE = 1
 COMMAND_FILE = 1
 DOCKER_OPTION_FILE = 1
 

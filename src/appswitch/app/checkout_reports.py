@@ -4,7 +4,9 @@ The switch reads no user's files. So each command that starts a copy's programs 
 every change while the copy is up.
 """
 
+import errno
 import os
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,10 +23,12 @@ from appswitch.linux.events.timers import Timer
 _CHANGES = inotify.CREATE | inotify.DELETE | inotify.MOVED_TO | inotify.CLOSE_WRITE
 #: A new switch creates its socket before it answers, so a report is tried this often, at this interval in seconds.
 _ATTEMPTS, _RETRY_INTERVAL = 50, 0.1
+#: Seconds between two reports while changes cannot be watched, because the user's limits of inotify are reached.
+_POLL_INTERVAL = 0.5
 
 
 def report(run_dir: RunDir, plan: Plan) -> None:
-    """Report the checkouts of a plan's repository. Raises SwitchError if the switch does not answer."""
+    """Report the checkouts of a plan's repository. Raises SwitchError, also if they are too many."""
     folder = Path(plan.file).parent
     if not releases.link_in(folder):
         _send(run_dir, plan.digest, plan.application, roots_of(plan))
@@ -41,27 +45,31 @@ def roots_of(plan: Plan) -> list[Path]:
 
 def _send(run_dir: RunDir, digest: str, application: str, roots: list[Path]) -> None:
     request = ReportCheckouts(file=digest, application=application, roots=list(dict.fromkeys(map(str, roots))))
-    with suppress(client.Refused):  # the previous release's switch does not route by folder
+    with suppress(client.Unsupported):  # the previous release's switch does not route by folder
         client.request(run_dir, request)
 
 
 class CheckoutWatch:
     """Reports again when a worktree is added, moved or removed, and when a new switch has adopted the copy."""
 
-    def __init__(self, loop: EventLoop, run_dir: RunDir, plan: Plan) -> None:
-        """Raises OSError if this user has no inotify instance left."""
+    def __init__(self, loop: EventLoop, run_dir: RunDir, plan: Plan, warn: Callable[[str], None]) -> None:
+        """Raises OSError if the copy's folder is gone."""
+        self._warn = warn
         self._run_dir, self._digest, self._application = run_dir, plan.digest, plan.application
         folder = Path(plan.file).parent
         self._own_root = roots_of(plan)[0]
         self._first_checkout = git_layout.root_of(folder)
         #: The copy's folder, wherever it is moved.
         self._folder_fd = os.open(folder, os.O_PATH | os.O_CLOEXEC)
-        self._inotify = inotify.create()
+        self._inotify = -1
+        with suppress(OSError):
+            self._inotify = inotify.create()
+            loop.on_readable(self._inotify, self._on_events)
+        self._must_poll = self._inotify < 0
         self._timer = Timer(loop, self._report)
         self._attempts_left = _ATTEMPTS
         #: The watch for a new run directory, while the switch is down.
         self._parent_watch: int | None = None
-        loop.on_readable(self._inotify, self._on_events)
         self._report()
 
     def _on_events(self) -> None:
@@ -83,8 +91,12 @@ class CheckoutWatch:
             for git_dir in git_layout.worktree_git_dirs(place.common_dir):
                 self._watch(git_dir, _CHANGES)
         roots = [self._own_root, *(root for root in git_layout.checkout_roots(folder) if root != self._first_checkout)]
+        if self._must_poll:
+            self._timer.start(_POLL_INTERVAL)
         try:
             _send(self._run_dir, self._digest, self._application, roots)
+        except client.Refused as refusal:
+            self._warn(f"localhost may lead from a new worktree to another copy, because {refusal}")
         except SwitchError:
             self._parent_watch = self._watch(Path(self._run_dir.path).parent, inotify.CREATE)
             self._attempts_left -= 1
@@ -99,5 +111,6 @@ class CheckoutWatch:
     def _watch(self, folder: Path, events: int) -> int | None:
         try:
             return inotify.watch(self._inotify, str(folder), events)
-        except OSError:  # it does not exist now, and its parent is watched
+        except OSError as error:  # if it does not exist now, its parent is watched
+            self._must_poll |= error.errno == errno.ENOSPC
             return None

@@ -1,53 +1,48 @@
 """Adds a copy's own Docker to its plan, and derives the options of its proxy. This module does no I/O."""
 
 from appswitch.app.file.document import EXTERNAL
-from appswitch.app.plan import (
-    EXCLUSIVE_OPTION,
-    MANAGED_OPTION,
-    TRANSPORT_OPTION,
-    Part,
-    Plan,
-    identity_options,
-)
+from appswitch.app.options import ON, PartOptions, of_identity
+from appswitch.app.plan import TRANSPORT, Part, Plan
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.model.apps import app_tags
 from appswitch.model.options import forwarder_tags
+from appswitch.model.options.program_spec import ProgramSpec
 
 #: The part name under which listings and policies see the proxy, and so the containers' ports.
 PROXY_PART = "app-docker"
-_NEEDS = f"--tag={app_tags.NEEDS}="
-_OPTIONAL_PORTS = f"--tag={app_tags.OPTIONAL_PORTS}=true"
 
 
 def added(plan: Plan, settings: DockerSettings) -> Plan:
     """Return the plan with these settings. The parts of a `strict` application may reach the containers' ports too."""
 
-    def extended(part: Part) -> Part:
-        is_strict = any(option.startswith(_NEEDS) for option in part.options)
-        return part._replace(options=[*part.options, _NEEDS + proxy_label(plan)]) if is_strict else part
+    def extended(options: PartOptions) -> PartOptions:
+        return options.with_tag(app_tags.NEEDS, proxy_label(plan)) if options.has_tag(app_tags.NEEDS) else options
 
-    return plan._replace(parts={key: extended(part) for key, part in plan.parts.items()}, docker=settings)
+    return plan.with_part_options(extended)._replace(docker=settings)
 
 
 def proxy_label(plan: Plan) -> str:
     return f"{plan.name}/{PROXY_PART}"
 
 
-def proxy_options(plan: Plan) -> list[str]:
+def proxy_options(plan: Plan) -> PartOptions:
     """Return the proxy's options of `run`. It opens the parts' ports too, because a container may be behind any."""
-    inherited = [option for option in plan.options if option.startswith(("--ip=", "--tag=group="))]
-    for part in _on_localhost(plan):
-        inherited += [option for option in part.options if option.startswith("--open=") or option == _OPTIONAL_PORTS]
-    return [
-        *identity_options(plan.name, plan.digest),
-        f"--tag={app_tags.PART}={proxy_label(plan)}",
-        f"--tag={'='.join(forwarder_tags.MACHINE_LOCALHOST)}",
-        "--host-port=all",
-        EXCLUSIVE_OPTION,
-        MANAGED_OPTION,
-        TRANSPORT_OPTION,
-        *sorted(set(inherited)),
-    ]
+    parts = _on_localhost(plan)
+    options = (
+        of_identity(plan.name, plan.digest)
+        .with_tag(app_tags.PART, proxy_label(plan))
+        .with_tag(*forwarder_tags.MACHINE_LOCALHOST)
+        .with_tag(app_tags.MANAGED)
+        .adding(ProgramSpec.host_port, "all")
+        .adding(ProgramSpec.exclusive_ports, ON)
+        .adding(ProgramSpec.transport, TRANSPORT)
+        .adding(ProgramSpec.ip, *plan.options.values(ProgramSpec.ip))
+        .adding(ProgramSpec.open, *sorted({text for part in parts for text in part.options.values(ProgramSpec.open)}))
+    )
+    for group in sorted(value for key, value in plan.options.tags if key == "group"):
+        options = options.with_tag("group", group)
+    has_optional_ports = any(part.options.has_tag(app_tags.OPTIONAL_PORTS) for part in parts)
+    return options.with_tag(app_tags.OPTIONAL_PORTS) if has_optional_ports else options
 
 
 def opened_ports(plan: Plan) -> set[int]:

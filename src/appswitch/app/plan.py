@@ -6,24 +6,23 @@ A plan describes one *copy*, which is an application file run under one name, su
 import hashlib
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.app import hostnames
 from appswitch.app.file.document import EXTERNAL, LISTEN, ONCE
 from appswitch.app.hostnames import HOST_VARIABLE, INSTANCE_VARIABLE
+from appswitch.app.options import ON, PartOptions, of_links
 from appswitch.app.sandbox.settings import SandboxSettings, prefixed
 from appswitch.control.errors import SwitchError
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.model.apps import app_tags
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.serving import placement
 from appswitch.text.similar import similar_names
 
 #: Parts use no Unix pairs even under `up --transport unix`, so that they behave on one host as they do across hosts.
-TRANSPORT_OPTION = "--transport=no-unix"
-#: Parts and the commands of `app run` have the first of these, unless the file has `exclusive-ports = false`.
-EXCLUSIVE_OPTION, SHARING_OPTION = "--exclusive-ports", f"--tag={app_tags.SHARES_PORTS}=true"
-MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
+TRANSPORT = "no-unix"
 #: The environment variables that every part gets.
 APP_VARIABLE, PART_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART"
 URL_VARIABLE = "APPSWITCH_URL"
@@ -33,7 +32,6 @@ NEEDS_VARIABLE = "APPSWITCH_NEEDS"
 OPTIONAL_PORTS_VARIABLE = "PYTEST_APPSWITCH_OPTIONAL_PORTS"
 #: foreman's variable for a process's name and number, such as `web.1`.
 PROCESS_VARIABLE = "PS"
-_HOSTNAME_OPTION = "--hostname="
 
 
 class Part(NamedTuple):
@@ -45,7 +43,7 @@ class Part(NamedTuple):
     command: list[str]
     folder: str
     env: dict[str, str]
-    options: list[str]  # for `appswitch run`, as are `links`
+    options: PartOptions  # for `appswitch run`, as are `links`
     links: dict[str, str]  # aliases, and the names that they stand for
     needs: list[str]  # the keys of its dependencies
     instances: int
@@ -59,22 +57,22 @@ class Part(NamedTuple):
     is_needed: bool  # another part depends on it
     # The following fields are sent by name, so that the previous release's runner can ignore a new one.
     stop_timeout: float | None = None  # seconds from its stop signal to SIGKILL, if the file sets them
-    is_scalable: bool = False  # its file has `instances`, so it may run on several hosts
+    is_scalable: bool = False  # its file has `instances` or a formation, so it may run on several hosts
     is_per_host: bool = False  # it is a step that counts as finished only on the host where it has run
+    dir: str = ""  # the value of its key `dir`, if it has that
 
     @property
     def hostname(self) -> str:
         """Its own hostname before the variables are expanded, or ""."""
-        given = (option for option in self.options if option.startswith(_HOSTNAME_OPTION))
-        return next(given, "").removeprefix(_HOSTNAME_OPTION)
+        return self.options.value(ProgramSpec.hostname)
 
     @property
     def has_exclusive_ports(self) -> bool:
-        return SHARING_OPTION not in self.options
+        return not self.options.has_tag(app_tags.SHARES_PORTS)
 
     @property
     def is_singleton(self) -> bool:
-        return f"--tag={app_tags.SINGLETON}=true" in self.options
+        return self.options.has_tag(app_tags.SINGLETON)
 
     @property
     def is_from_procfile(self) -> bool:
@@ -108,19 +106,23 @@ class Part(NamedTuple):
         same_env = self.env | {URL_VARIABLE: ""} == other.env | {URL_VARIABLE: ""}
         return same_links and same_env and all(getattr(self, field) == getattr(other, field) for field in fields)
 
-    def arguments(self) -> list[str]:
-        """Return the options of `appswitch run`. Defaults are not in `options`, so a new one restarts no part."""
-        arguments = [*self.options, *link_options(self.links)]
-        if self.has_exclusive_ports and EXCLUSIVE_OPTION not in arguments:
-            arguments.append(EXCLUSIVE_OPTION)
-        if not any(option.startswith("--transport=") for option in self.options):
-            arguments.append(TRANSPORT_OPTION)
-        return arguments
+    def to_json(self) -> Sequence[object]:
+        """Return the fields that a runner takes by position."""
+        fields = self._asdict() | {"options": self.options.arguments()}
+        return [value for name, value in fields.items() if name not in self._field_defaults]
 
-    def instance_arguments(self, instance: int, host: str) -> list[str]:
-        """Return `arguments` with the hostname of one instance on the host of that name."""
-        own = _HOSTNAME_OPTION + hostnames.expand(self.hostname, instance, host)
-        return [own if argument.startswith(_HOSTNAME_OPTION) else argument for argument in self.arguments()]
+    def all_options(self) -> PartOptions:
+        """Return its options with the links and the defaults. Those are not in `options`, so they restart no part."""
+        options = self.options + of_links(self.links)
+        if self.has_exclusive_ports:
+            options = options.with_default(ProgramSpec.exclusive_ports, ON)
+        return options.with_default(ProgramSpec.transport, TRANSPORT)
+
+    def instance_options(self, instance: int, host: str) -> PartOptions:
+        """Return `all_options` with the hostname of one instance on the host of that name."""
+        if not self.hostname:
+            return self.all_options()
+        return self.all_options().replacing(ProgramSpec.hostname, hostnames.expand(self.hostname, instance, host))
 
     def variables(self, instance: int) -> dict[str, str]:
         """Return the variables that an instance gets in addition to the shell's."""
@@ -145,7 +147,7 @@ class Plan(NamedTuple):
     file: str
     parts: dict[str, Part]
     env: dict[str, str]
-    options: list[str]
+    options: PartOptions
     sandbox: SandboxSettings | None = None
     application: str = ""  # the name that all its copies share, such as `shop`; the runner does not get it
     command: Sequence[str] = ()  # the words of `app up -- CMD`, if the copy has no file; the runner does not get them
@@ -154,18 +156,24 @@ class Plan(NamedTuple):
 
     @classmethod
     def from_json(cls, fields: Sequence[Any], named: Mapping[str, Mapping[str, Any]] | None = None) -> Plan:
-        """Build a plan from the results of `to_json` and `named_fields`. Fields of later versions are ignored."""
+        """Build a plan from the results of `to_json` and `named_fields`. Fields of later versions are ignored.
+
+        Raises SwitchError for an option of a later version.
+        """
         name, file, rows, env, options, *rest = fields
         sandbox = SandboxSettings(*rest[0]) if rest else None
         parts = {key: Part(*row) for key, row in rows.items()}
+        for key, row in rows.items():
+            parts[key] = parts[key]._replace(options=PartOptions.from_arguments(row[Part._fields.index("options")]))
         for key, values in (named or {}).items():
             parts[key] = parts[key]._replace(**{field: values[field] for field in values if field in Part._fields})
-        return cls(name, file, parts, env, options, sandbox)
+        return cls(name, file, parts, env, PartOptions.from_arguments(options), sandbox)
 
     def to_json(self) -> Sequence[object]:
         """Return the fields that a runner takes by position."""
-        parts = {key: part[: -len(Part._field_defaults)] for key, part in self.parts.items()}
-        return [self.name, self.file, parts, self.env, self.options, *([self.sandbox] if self.sandbox else [])]
+        parts = {key: part.to_json() for key, part in self.parts.items()}
+        sandbox = [self.sandbox] if self.sandbox else []
+        return [self.name, self.file, parts, self.env, self.options.arguments(), *sandbox]
 
     def named_fields(self) -> dict[str, dict[str, object]]:
         """Return the fields of each part that `to_json` leaves out."""
@@ -173,12 +181,20 @@ class Plan(NamedTuple):
 
     def with_optional_ports(self) -> Plan:
         """Return the plan in which parts start even if their ports of the host are in use outside the switch."""
-        option = f"--tag={app_tags.OPTIONAL_PORTS}=true"
-        parts = {key: part._replace(options=[*part.options, option]) for key, part in self.parts.items()}
-        return self._replace(parts=parts)
+        return self.with_part_options(lambda options: options.with_tag(app_tags.OPTIONAL_PORTS))
+
+    def with_part_options(self, change: Callable[[PartOptions], PartOptions]) -> Plan:
+        """Return the plan with a change of the options of each part that it starts."""
+        own = {key: part for key, part in self.parts.items() if part.kind != EXTERNAL}
+        changed = {key: part._replace(options=change(part.options)) for key, part in own.items()}
+        return self._replace(parts=self.parts | changed)
+
+    def with_all_options(self, change: Callable[[PartOptions], PartOptions]) -> Plan:
+        """Like `with_part_options`, but for the commands of `app run` too."""
+        return self.with_part_options(change)._replace(options=change(self.options))
 
     def launch(
-        self, options: Sequence[str], folder: str, shell: Mapping[str, str], variables: Mapping[str, str]
+        self, options: PartOptions, folder: str, shell: Mapping[str, str], variables: Mapping[str, str]
     ) -> Invocation:
         """Return how to start a program of this copy, which runs in `folder` and adds `variables` to the shell's.
 
@@ -187,9 +203,9 @@ class Plan(NamedTuple):
         if self.sandbox is None:
             env = {**shell, **variables}
             env = self.docker.environment(env) if self.docker else env
-            return Invocation(list(options), folder, env)
+            return Invocation(options.arguments(), folder, env)
         env = {**shell, **prefixed(variables)}
-        return Invocation([*options, "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
+        return Invocation([*options.arguments(), "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
 
     @property
     def sandbox_digest(self) -> str:
@@ -243,14 +259,6 @@ class Plan(NamedTuple):
 def digest(file: str, name: str) -> str:
     """Return the digest that identifies a copy on its host. It is the value of the tag `app.file`."""
     return hashlib.sha256(f"{file}\0{name}".encode(errors="backslashreplace")).hexdigest()[:12]
-
-
-def identity_options(host: str, copy_digest: str) -> list[str]:
-    return [f"--name={host}", f"--tag={app_tags.FILE}={copy_digest}"]
-
-
-def link_options(links: Mapping[str, str]) -> list[str]:
-    return [f"--link={alias}={name}" for alias, name in links.items()]
 
 
 def needed(graph: Mapping[str, Sequence[str]], keys: Iterable[str]) -> set[str]:

@@ -23,7 +23,7 @@ def opens_ports(part: Part) -> bool:
 
 def is_private(part: Part) -> bool:
     """Return whether only the part's own user may use its URLs. That holds for a Procfile's, except `web`."""
-    return f"--tag={app_tags.PRIVATE}=true" in part.options
+    return part.options.has_tag(app_tags.PRIVATE)
 
 
 def web_ports(part: Part, ports: Iterable[int]) -> list[int]:

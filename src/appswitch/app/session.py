@@ -14,7 +14,7 @@ from appswitch.app.logs import LogLine
 from appswitch.app.parts.process_tree import STOP_TIMEOUT
 from appswitch.app.runner.clients import MAX_MESSAGE
 from appswitch.app.status import DeployStatus, InstanceStatus, Prompt, RunnerBusy
-from appswitch.app.store.state import CopyRecord, StateDir
+from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control import paths, wire
 from appswitch.control.errors import SwitchError
 
@@ -156,8 +156,8 @@ class Session:
 
     def _on_closed(self) -> None:
         self.is_closed = True
-        if not self.has_ended and self.state and (record := self.state.read()) and record.ended:  # an event was missed
-            self.rows, self.has_ended = list(record.parts), True
+        if not self.has_ended and self.state and (run := self.state.read()) and run.ended:  # an event was missed
+            self.rows, self.has_ended = list(run.parts), True
 
 
 def trust_runners_switch(state: StateDir) -> None:
@@ -172,7 +172,7 @@ def trust_runners_switch(state: StateDir) -> None:
         paths.trust_as_roots(*session.roots_run_dir)
 
 
-def current_status(state: StateDir, saved: CopyRecord, *, for_stopping: bool = False) -> tuple[CopyRecord, str]:
+def current_status(state: StateDir, saved: RunStatus, *, for_stopping: bool = False) -> tuple[RunStatus, str]:
     """Return the runner's live status and its warning, if any. Fall back to `saved` if it does not answer.
 
     Raises IncompatibleRunner as a `Session` does.

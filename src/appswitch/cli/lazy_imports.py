@@ -12,7 +12,7 @@ _COMMANDS = {
     *("status", "stop", "tag", "token", "top", "trust", "undrain", "version", "wait", "help", "--version"),
     *("apparmor", "container", "debug", "ui"),
 }
-_APP_SUBCOMMANDS = ("ps", "logs")
+_APP_SUBCOMMANDS = ("ps", "logs", "config")
 
 
 def are_safe(argv: list[str]) -> bool:

@@ -1,4 +1,4 @@
-"""The entry point of `appswitch`, which runs a command and reports any failure, and the commands' print functions."""
+"""The entry point of `appswitch`, which runs a command and reports any failure, and the commands' `print_result`."""
 
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 import errno
@@ -15,7 +15,9 @@ from appswitch.control.errors import SwitchError
 from appswitch.installation import interpreter
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
-from appswitch.text import diagnostics
+from appswitch.text.diagnostics import print_status as print_status
+from appswitch.text.diagnostics import print_stderr as print_stderr
+from appswitch.text.diagnostics import warn as warn
 lazy from appswitch.cli.parsing import catalog, help, hints
 lazy from appswitch.switch.settings.spec import SETTINGS
 
@@ -186,15 +188,6 @@ def disable_features() -> None:
         raise SwitchError(f"{error}: correct or unset it") from None
 
 
-def print_status(text: str) -> int:
-    """Print a confirmation of a completed action. Return 0 even if printing fails, because the action has succeeded."""
-    try:
-        print(text, flush=True)
-    except OSError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-    return 0
-
-
 def print_result(text: str) -> int:
     """Print a command's result to standard output. Return the exit code, which is 1 if printing fails."""
     try:
@@ -206,19 +199,6 @@ def print_result(text: str) -> int:
         reader_closed = isinstance(error, BrokenPipeError)
         return 1 if reader_closed else print_stderr(f"cannot write to standard output: {error.strerror}", 1)
     return 0
-
-
-def print_stderr(message: str, exit_code: int = 0) -> int:
-    """Print an error or notice to standard error, and return `exit_code`."""
-    try:
-        os.write(2, diagnostics.line(message))
-    except OSError:
-        pass
-    return exit_code
-
-
-def warn(message: str) -> None:
-    print_stderr(diagnostics.warning(message))
 
 
 if __name__ == "__main__":

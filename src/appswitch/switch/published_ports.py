@@ -101,10 +101,12 @@ def _holds_any(entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
     return any(place.overlaps(taken) for place in places for taken in entry.places)
 
 
-def why_unavailable(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry]) -> str:
-    """Explain briefly why `add` has refused these places."""
+def why_unavailable(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry] | None) -> str:
+    """Explain briefly why `add` has refused these places. Without `entries`, no other program is named."""
     if entry.identity.uid != 0 and places[0].host_port < ports.first_unprivileged():
         return "it requires root"
+    if entries is None:
+        return "it is in use there"
     holder = next((other for other in entries if _holds_any(other, places)), None)
     return f"it is taken by {holder.identity.label if holder else 'another program of this host'}"
 

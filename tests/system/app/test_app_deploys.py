@@ -90,8 +90,6 @@ def test_a_kill_is_reported_and_deleted_logs_come_back(site, own_host):
     shop = site("kill", '[job]\nrun = "exec SERVE 80"\nready = 80\nenv = { LINGER = 600 }\nstop-timeout = "1s"')
     shop.app("up", "-d")
     [logs] = own_host.work.glob(".local/state/appswitch/apps/*/kill/logs")
-    origin = (logs / "origin.json").read_text()
     shutil.rmtree(logs)
     assert "stopped by SIGKILL, because it did not exit within 1s" in shop.app("down").stderr
     assert "SIGKILL" in (logs / "job.log").read_text()
-    assert (logs / "origin.json").read_text() == origin

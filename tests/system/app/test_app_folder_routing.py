@@ -128,14 +128,23 @@ def test_the_folders_outlive_the_switch(new_repository):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", [1, 2])
-def test_no_request_reaches_a_wrong_copy_while_copies_start_stop_and_get_the_focus(new_repository, seed):
+def test_no_request_reaches_a_wrong_copy_while_copies_start_stop_move_and_get_the_focus(new_repository, seed):
     chance = random.Random(seed)
     repository = new_repository(modes.MODES[1 + seed % 2])
     folders = {"shop": repository.main} | {f"{name}.shop": repository.add(name) for name in ("fix", "review")}
-    ranked = []  # the running copies, starting with the one that has the focus
-    for _ in range(12):
+    ranked = ["shop"]  # the running copies, starting with the one that has the focus
+    folders["shop"].app("up", "-d")
+    for step in range(12):
         name = chance.choice(list(folders))
-        if name not in ranked:
+        if name != "shop" and chance.random() < 0.25:
+            old, moved = folders.pop(name), f"moved{step}"
+            repository.git("worktree", "move", str(old.path), path := str(repository.host.work / moved))
+            repository.await_refusal(path)
+            folders[f"{moved}.shop"] = repository.laptop.folder(moved, None)
+            if name in ranked:  # the new run takes the old one's place
+                folders[f"{moved}.shop"].app("up", "-d")
+                ranked[ranked.index(name)] = f"{moved}.shop"
+        elif name not in ranked:
             folders[name].app("up", "-d")
             ranked.append(name)
         elif chance.random() < 0.5:

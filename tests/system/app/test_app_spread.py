@@ -14,7 +14,7 @@ from system.hosts.conftest import hosts
 
 __all__ = ["folder_on", "hosts"]
 
-pytestmark = pytest.mark.extended
+pytestmark = pytest.mark.slow
 REMEMBERED, RUNNING = GetPartHosts(names=["shop"]), GetApp(file="", names=["shop"])
 SHOP = """
     [db]
@@ -50,6 +50,7 @@ def everywhere(folder):
     return {(row["part"], row["host"]): row["state"] for row in rows}
 
 
+@pytest.mark.extended
 def test_each_host_keeps_to_its_parts_and_shows_all(hosts, folder_on):
     lab = cluster(hosts, 2)
     a, b = (folder_on(host, "shop", SHOP) for host in lab)
@@ -72,7 +73,7 @@ def test_each_host_keeps_to_its_parts_and_shows_all(hosts, folder_on):
 
     refusal = a.app("up", "-d", "--only", "db", status=1).stderr
     assert all(words in refusal for words in ("already runs on b", "--force", "no lock"))
-    assert "jobs already runs on b, so its clients" in a.app("up", "-d", "--only", "jobs").stderr
+    assert "jobs already runs on b, so its clients" in a.app("up", "-d", "--only", "jobs", "--force").stderr
     a.app("down", "web")
     a.app("down")
     assert "only this host's parts start: jobs " in a.app("up", "-d").stderr
@@ -85,6 +86,7 @@ def test_each_host_keeps_to_its_parts_and_shows_all(hosts, folder_on):
     assert "more than once: shop/db (on a, b)" in str(lab[1].ask("status")["problems"])
 
 
+@pytest.mark.extended
 def test_ps_reports_an_exclusive_port_that_parts_hold_on_different_hosts(hosts, folder_on, python):
     lab = cluster(hosts, 2)
     run = f'run = "{python} {Path(__file__).with_name("src")}/first_free_port.py 29400 reuse"\nready = "listen"'
@@ -98,6 +100,7 @@ def test_ps_reports_an_exclusive_port_that_parts_hold_on_different_hosts(hosts, 
     assert [row["detail"] for row in json.loads(listed.stdout)] == ["another part also holds port 29400"] * 2
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(("key", "ports"), [("", {29400, 29401}), ("exclusive-ports = false", {29400})])
 def test_a_part_finds_another_hosts_port_in_use(hosts, folder_on, python, key, ports):
     lab = cluster(hosts, 2)
@@ -114,6 +117,7 @@ def test_a_part_finds_another_hosts_port_in_use(hosts, folder_on, python, key, p
     assert "share its connections" not in errors
 
 
+@pytest.mark.extended
 def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
     lab = cluster(hosts, 3)
     a, b, c = (folder_on(host, "shop", SHOP) for host in lab)
@@ -136,6 +140,7 @@ def test_an_absent_host_keeps_its_singleton(hosts, folder_on):
     assert "db is a singleton" in b.app("exec", "db", status=125).stderr
 
 
+@pytest.mark.extended
 def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folder_on):
     lab = cluster(hosts, 2)
     a, b = (folder_on(host, "shop", SHOP) for host in lab)
@@ -156,6 +161,7 @@ def test_a_lone_host_starts_everything_and_the_set_can_be_forgotten(hosts, folde
     assert "only this host's" not in a.app("up", "-d").stderr
 
 
+@pytest.mark.extended
 @pytest.mark.not_in("user", reason="asks the switch about root's own applications")
 def test_beside_and_after_a_released_version(hosts, folder_on, appswitch_command, public):
     lab = hosts(2)
@@ -168,10 +174,24 @@ def test_beside_and_after_a_released_version(hosts, folder_on, appswitch_command
     lab.await_same_tables()
     assert everywhere(a).items() >= {("db", "b"): "ready", ("jobs", "b"): "running"}.items()
     assert lab[0].request(REMEMBERED)["seen"]
-    assert "db already runs on b" in a.app("up", "-d", "--only", "db").stderr
+    assert "db already runs on b" in a.app("up", "-d", "--only", "db", status=1).stderr
 
     released.use(lab[1], appswitch_command)
     assert ("web", "a") in everywhere(b)
     lab[1].up("--upgrade")
     b.app("down")
     assert "only this host's parts start: db, jobs " in b.app("up", "-d").stderr
+
+
+@pytest.mark.security
+def test_a_second_host_refuses_a_part_that_may_not_run_twice(hosts, folder_on):
+    lab = cluster(hosts, 2)
+    a, b = (folder_on(host, "shop", SHOP) for host in lab)
+    b.app("up", "-d", "--only", "jobs", "web")
+    await_part(lab[0], "shop/jobs", "b")
+    refusal = a.app("up", "-d", "--only", "jobs", status=1).stderr
+    assert all(words in refusal for words in ("jobs already runs on b", "`instances`", "--force"))
+    assert a.parts_left() == []
+    a.app("up", "-d", "--only", "jobs", "--force")
+    a.app("down")
+    a.app("up", "-d", "--only", "jobs", "web")  # this host remembers the first, and the second has instances

@@ -18,12 +18,17 @@ def test_a_copy_lives_through_the_upgrade_and_obeys_the_commands_of_both_release
 ):
     previous = Versions(appswitch_command, public).released(modes.ORDINARY)
     shop = workstation.write(workstation.home / "shop")
-    workstation.run([previous, "app", "up", "-d"], shop)
+    (shop / "test.env").write_text("MODE=test\n")
+    workstation.run([previous, "app", "up", "-d", "--host-ports", "5432", "--env-file", "test.env"], shop)
     job, web = before = workstation.parts()
     workstation.run([workstation.command, "up", "--upgrade"])
     assert "warning" not in workstation.app("up -d", shop).stderr
     assert (workstation.parts(), workstation.page("shop")) == (before, "shop 1")
     assert {row["pid"] for row in workstation.ps(folder=shop)} == {job.pid, web.pid}
+    assert [line.split()[0] for line in workstation.app("config", shop).stdout.splitlines()[1:]] == [
+        "host-ports",
+        "env-file",
+    ]
 
     workstation.write(shop, version=2)
     workstation.app(f"run -- {workstation.command} app restart web", shop)

@@ -1,5 +1,8 @@
 """Checkouts as real git makes them: their names, their shared settings, and the paths in a remembered command."""
 
+import errno
+import hashlib
+import json
 import subprocess
 from pathlib import Path
 
@@ -9,11 +12,13 @@ from appswitch.app import checkout_reports
 from appswitch.app.file import checkout_paths, git_layout, loader
 from appswitch.app.plan import Plan
 from appswitch.app.sandbox.settings import SandboxSettings
-from appswitch.app.store.remembered import RememberedSetting, SettingKind
+from appswitch.app.store.settings import RepositorySettings, SharedCommand
+from appswitch.control import client
 from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.linux.events import inotify
+from appswitch.linux.events.event_loop import EventLoop
 from support.needs import need
-
-SETTING = SettingKind("tests", "the value", "give it again")
 
 
 def git(folder: Path, *words: object) -> None:
@@ -33,12 +38,14 @@ def worktree(main: Path, folder: Path) -> Path:
     return folder
 
 
-def setting(folder: Path, home: Path) -> RememberedSetting:
-    return RememberedSetting.around(SETTING, folder, [str(home)], is_per_folder=True)
+def remember(folder: Path, home: Path, command: str) -> None:
+    settings = RepositorySettings(folder, [str(home)])
+    settings.update(lambda values: values._replace(commands={settings.subfolder: SharedCommand((command,))}))
 
 
-def value(folder: Path, home: Path) -> object:
-    return setting(folder, home).read(lambda fields: fields["value"])
+def value(folder: Path, home: Path) -> str | None:
+    settings = RepositorySettings(folder, [str(home)])
+    return next(iter(settings.read().commands.get(settings.subfolder, SharedCommand(())).words), None)
 
 
 def test_worktrees_of_one_name_with_a_space_get_different_names(tmp_path: Path) -> None:
@@ -55,8 +62,8 @@ def test_a_submodule_shares_its_settings_with_its_own_worktrees_and_its_parents(
     own, parents = worktree(web, tmp_path / "fix"), worktree(shop, tmp_path / "review")
     git(parents, "submodule", "update", "--init")
 
-    setting(web, tmp_path).write({"value": 1})
-    assert [value(each, tmp_path) for each in (own, parents / "lib/the web", shop)] == [1, 1, None]
+    remember(web, tmp_path, "1")
+    assert [value(each, tmp_path) for each in (own, parents / "lib/the web", shop)] == ["1", "1", None]
     assert git_layout.checkout_roots(own) == [own, web, parents / "lib/the web"]
     assert git_layout.checkout_roots(shop / "lib") == [shop, parents]
 
@@ -64,10 +71,13 @@ def test_a_submodule_shares_its_settings_with_its_own_worktrees_and_its_parents(
 def test_a_separate_git_directory_shares_its_settings_and_keeps_those_of_the_previous_release(tmp_path: Path) -> None:
     main = repository(tmp_path / "shop", f"--separate-git-dir={tmp_path}/store")
     fix = worktree(main, tmp_path / "fix")
-    RememberedSetting(SETTING, main, [str(tmp_path)]).write({"value": "stored under the folder"})
+    earlier = tmp_path / "commands" / f"{hashlib.sha256(bytes(main)).hexdigest()[:16]}.json"
+    earlier.parent.mkdir()
+    earlier.write_text(json.dumps({"repository": str(main), "version": 1, "command": ["stored under the folder"]}))
     assert value(main, tmp_path) == "stored under the folder"
-    setting(main, tmp_path).write({"value": 2})
-    assert [value(each, tmp_path) for each in (main, fix)] == [2, 2]
+    remember(main, tmp_path, "2")
+    assert [value(each, tmp_path) for each in (main, fix)] == ["2", "2"]
+    assert not earlier.exists()
     assert git_layout.checkout_roots(main) == [main, fix]
 
 
@@ -79,6 +89,34 @@ def test_a_confined_copy_cannot_claim_the_checkout_around_it(tmp_path: Path) -> 
     plan = Plan("agent.shop", str(agent / "app.toml"), {}, {}, [])
     assert checkout_reports.roots_of(plan)[0] == main
     assert checkout_reports.roots_of(plan._replace(sandbox=SandboxSettings(str(agent))))[0] == agent
+
+
+@pytest.mark.parametrize("call", ["create", "watch"])
+def test_a_new_worktree_is_reported_beyond_the_limits_of_inotify(tmp_path: Path, monkeypatch, call: str) -> None:
+    def fail(*_: object) -> None:
+        raise OSError(errno.ENOSPC, "the limit is reached")
+
+    main, reports, loop = repository(tmp_path / "shop"), [], EventLoop()
+    monkeypatch.setattr(inotify, call, fail)
+    monkeypatch.setattr(client, "request", lambda _, request: reports.append(request.roots))
+    monkeypatch.setattr(checkout_reports, "_POLL_INTERVAL", 0)
+    plan = Plan("shop", str(main / "app.toml"), {}, {}, [])
+    checkout_reports.CheckoutWatch(loop, RunDir(str(tmp_path)), plan, pytest.fail)
+    fix = worktree(main, tmp_path / "fix")
+    loop.turn(0)
+    assert reports[-1] == [str(main), str(fix)]
+
+
+def test_only_the_previous_release_may_refuse_a_report(tmp_path: Path, monkeypatch) -> None:
+    def refuse(*_: object) -> None:
+        raise refusals.pop()
+
+    refusals = [client.Refused("too many worktrees"), client.Unsupported("too old")]
+    monkeypatch.setattr(client, "request", refuse)
+    plan = Plan("shop", str(tmp_path / "app.toml"), {}, {}, [])
+    checkout_reports.report(RunDir(str(tmp_path)), plan)
+    with pytest.raises(SwitchError, match="too many worktrees"):
+        checkout_reports.report(RunDir(str(tmp_path)), plan)
 
 
 def test_a_confined_subfolder_is_no_second_checkout(tmp_path: Path) -> None:

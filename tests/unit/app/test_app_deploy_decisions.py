@@ -7,6 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from appswitch.app import plan, status, systemd
+from appswitch.app.copy import deploy
 from appswitch.app.file import loader
 from appswitch.app.parts import drains, readiness
 from appswitch.app.parts.readiness import Observation, ObservedListener, ObservedProgram
@@ -14,7 +15,6 @@ from appswitch.app.runner.deploy_order import InstanceFacts, PartFacts, Replacem
 from appswitch.app.runner.instance import PartInstance
 from appswitch.app.runner.updates import DeployRequest, update_for
 from appswitch.app.status import DeployStatus, InstanceStatus
-from appswitch.cli.commands.app import deploy
 from appswitch.control.errors import SwitchError
 
 

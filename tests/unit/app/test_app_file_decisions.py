@@ -176,10 +176,14 @@ def test_every_option_of_run_and_the_order_of_variables(load, tmp_path):
     api, cache = load(text, "copy", **{".env": "A=env\nB=env", "api/x": ""}).parts.values()
     assert (api.command, api.folder) == (["x", "1"], str(tmp_path / "shop/api"))
     assert api.env == {"A": "env", "B": "file", "C": "part", "D": "true", "APPSWITCH_URL": "http://copy.localhost"}
-    assert {"--tag=tier=1", "--balance=hash", "--weight=3", "--health-timeout=1.5", "--egress=deny"} < {*api.options}
-    assert {"--name=copy", "--hostname=box.copy", "--expose=127.0.0.1:8080:80", "--wait-for=db:1"} < {*api.options}
+    assert {"--tag=tier=1", "--balance=hash", "--weight=3", "--health-timeout=1.5", "--egress=deny"} < {
+        *api.options.arguments()
+    }
+    assert {"--name=copy", "--hostname=box.copy", "--expose=127.0.0.1:8080:80", "--wait-for=db:1"} < {
+        *api.options.arguments()
+    }
     assert (api.ports, api.links["cache"], api.links["shop"]) == ([80], "cache.copy", "copy")
-    assert (cache.label, "--ip=10.1.2.3" in cache.options) == ("cache.copy/cache", True)
+    assert (cache.label, "--ip=10.1.2.3" in cache.options.arguments()) == ("cache.copy/cache", True)
 
 
 def test_only_plain_commands_run_without_a_shell():

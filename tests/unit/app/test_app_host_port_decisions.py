@@ -55,7 +55,7 @@ def test_the_flag_the_file_its_includes_and_a_part_add_up(tmp_path):
     file.write_text('host-ports = [1]\n[web]\nrun = "x"\nhost-ports = [2]\n[pay]\napp = "pay"\n')
     plan = plan_ports.added(loader.load(file, "shop", {}), (4,))
     options = [plan.options, plan.parts["web"].options, plan.parts["pay/api"].options]
-    assert [each[-1] for each in options] == [f"--host-port={ports}" for ports in ("1,4", "1,2,4", "1,3,4")]
+    assert [each.arguments()[-1] for each in options] == [f"--host-port={ports}" for ports in ("1,4", "1,2,4", "1,3,4")]
     assert plan_ports.in_use(plan) == (1, 2, 3, 4)
     file.write_text('\nhost-ports = true\n[web]\nrun = "x"\n')
     with pytest.raises(SwitchError, match=r"app\.toml:2: host-ports takes"):

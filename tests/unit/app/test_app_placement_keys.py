@@ -60,7 +60,7 @@ def test_instances_get_valid_and_distinct_hostnames():
 
 def test_each_copy_has_its_own_numbered_hostnames(load):
     part = load('w = { run = "x", instances = 2, hostname = "w-${APPSWITCH_INSTANCE}" }', "fix.shop").parts["w"]
-    assert "--hostname=w-2.fix.shop" in part.instance_arguments(2, "a")
+    assert "--hostname=w-2.fix.shop" in part.instance_options(2, "a").arguments()
     assert part.links["w-1"] == part.links["w-2"] == "fix.shop"
 
 
@@ -89,8 +89,7 @@ def test_calls_allows_only_the_named_parts_and_orders_nothing(load):
         pay = { app = "pay.toml", calls = ["db"] }""")
 
     def identity(key):
-        tags = (option.removeprefix("--tag=") for option in plan.parts[key].options if option.startswith("--tag="))
-        return plan.parts[key].host, app_tags.pairs(tags)
+        return plan.parts[key].host, plan.parts[key].options.tags
 
     pairs = [(client, server) for client in plan.parts for server in plan.parts if client != server]
     allowed = {pair for pair in pairs if app_tags.strict_denial(*identity(pair[0]), *identity(pair[1])) is None}

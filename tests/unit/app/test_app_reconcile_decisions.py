@@ -2,7 +2,8 @@
 
 import pytest
 
-from appswitch.app.copy.reconcile import Decision, Existing, Misfit, Origin, Wanted, decide
+from appswitch.app.copy.reconcile import Decision, Existing, Misfit, Wanted, decide
+from appswitch.app.store.records import Origin
 from appswitch.linux.folder_id import FolderId
 
 HERE = FolderId(1, 10, "aa")
@@ -13,7 +14,7 @@ TARGET = Wanted("shop", "/src/shop/app.toml", ORIGIN)
 
 
 def copy(**changes):
-    origin = ORIGIN._replace(**{key: changes.pop(key) for key in Origin._fields if key in changes})
+    origin = ORIGIN._replace(**{key: changes.pop(key) for key in Origin._fields if key in changes and key != "file"})
     return Existing(TARGET.name, TARGET.file, origin)._replace(**changes)
 
 
@@ -30,6 +31,7 @@ def test_a_fitting_copy_is_kept(existing):
     [
         (copy(name="store"), Misfit.RENAMED),
         (copy(name="old", file="/src/old/app.toml", is_folder_gone=True), Misfit.MOVED),
+        (copy(name="old", file="/mnt/old/app.toml", folder=ELSEWHERE, has_record_here=True), Misfit.MOVED),
         (copy(folder=SAME_INODE, is_folder_gone=True), Misfit.FOLDER_GONE),
         (copy(name="store", folder=SAME_INODE, is_folder_gone=True), Misfit.FOLDER_GONE),
         (copy(file="/old/shop/app.toml", folder=ELSEWHERE, is_folder_gone=True), Misfit.FOLDER_GONE),

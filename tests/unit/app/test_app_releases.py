@@ -7,10 +7,10 @@ import shutil
 import pytest
 
 from appswitch.cli.commands.app import COMMAND
-from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.parsing import options
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
+from unit.app.command_lines import plan_for_up, plan_in_use
 
 
 class Site:
@@ -33,9 +33,7 @@ class Site:
         return options.read(COMMAND, [*shlex.split(line), "--run-dir", str(self.base / "run")])
 
     def up(self, line=""):
-        plan, confiner = app_copy.load_with_confiner(self.values(line), is_up=True)
-        confiner.save(plan.name)
-        return plan
+        return plan_for_up(self.values(line))
 
 
 @pytest.fixture
@@ -76,7 +74,7 @@ def test_other_links_and_real_paths_name_their_folder(site):
 def test_the_next_release_inherits_the_sandbox(site):
     first = site.up("--sandbox --hide private")
     site.link("two")
-    second = app_copy.load_running(site.values())
+    second = plan_in_use(site.values())
     release = f"{site.path}/releases/two"
     assert (second.sandbox.folder, second.sandbox.hide) == (release, (f"{release}/private",))
     assert second.sandbox_digest == first.sandbox_digest
@@ -104,7 +102,7 @@ def test_a_sandbox_that_was_stored_without_the_link_is_not_lifted(site):
     site.enter("current")
     shutil.rmtree(site.path / "releases/one")
     with pytest.raises(SwitchError, match="had a sandbox"):
-        app_copy.load_running(site.values())
+        plan_in_use(site.values())
     assert site.up("--no-sandbox").sandbox is None
     site.link("three")
     assert site.up().sandbox is None

@@ -5,13 +5,14 @@ import math
 import pytest
 
 from appswitch.app.file.document import EXTERNAL, ONCE, RUN
+from appswitch.app.options import PartOptions
 from appswitch.app.parts.readiness import Observation
 from appswitch.app.plan import Part, select
 from appswitch.app.runner import dependencies, warnings
 from appswitch.app.runner.polling import PortWatch
 from appswitch.app.runner.typed_input import debugger_prompt
 from appswitch.app.status import InstanceStatus
-from appswitch.app.store.state import CopyRecord
+from appswitch.app.store.state import RunStatus
 from appswitch.cli.commands.app.stop import idle_message
 from appswitch.control.errors import SwitchError
 from appswitch.model.routing import localhost_urls
@@ -65,11 +66,12 @@ def test_which_processes_resolve_links_themselves(path, expected):
 
 
 def test_a_part_of_the_kernel_generator_is_warned_of_another_link():
-    fields = dict.fromkeys(Part._fields) | {"host": "front", "command": ["serve"], "options": ["--generator=kernel"]}
+    options = PartOptions.of_table({"generator": ["kernel"]})
+    fields = dict.fromkeys(Part._fields) | {"host": "front", "command": ["serve"], "options": options}
     own = Part(**fields | {"env": {"APPSWITCH_URL": "http://front.localhost:80"}})
     other = own._replace(env={"API": "http://back.localhost:80"})
     assert "back.localhost" in warnings.unusable_url(other)
-    assert warnings.unusable_url(own) is warnings.unusable_url(other._replace(options=[])) is None
+    assert warnings.unusable_url(own) is warnings.unusable_url(other._replace(options=PartOptions())) is None
 
 
 def make_part(key, kind, *needs):
@@ -116,7 +118,7 @@ def test_commas_separate_the_names_of_parts():
 
 def test_down_says_what_it_did_to_parts_without_a_process():
     rows = [make_row("db", "ready", pid=7), make_row("api", "waiting"), make_row("web", "stopped")]
-    record = CopyRecord("shop", "/shop/app.toml", parts=rows)
+    record = RunStatus("shop", "/shop/app.toml", parts=rows)
     assert idle_message(record, None) is None
     assert idle_message(record, ["api"]) == "stopped api, which had no running process (api: waiting)"
     assert idle_message(record, ["web"]) == "nothing to stop: `app up` does not run web on this host"

@@ -12,13 +12,13 @@ import pytest
 from appswitch.app.plan import Plan
 from appswitch.cli.commands import run
 from appswitch.cli.commands.app import COMMAND
-from appswitch.cli.commands.app import copy as app_copy
 from appswitch.cli.parsing import options
 from appswitch.cli.parsing.options import UsageError
 from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.model.options import run_arguments
 from appswitch.switch.program_request import check_request
+from unit.app.command_lines import plan_for_up, plan_in_use
 
 pytestmark = pytest.mark.security
 
@@ -54,9 +54,7 @@ class Project:
         return options.read(COMMAND, [*shlex.split(line), "--run-dir", str(self.base / "run")])
 
     def up(self, line=""):
-        plan, confiner = app_copy.load_with_confiner(self.values(line), is_up=True)
-        confiner.save(plan.name)
-        return plan
+        return plan_for_up(self.values(line))
 
     def refusal(self, line=""):
         with pytest.raises((SwitchError, UsageError)) as caught:
@@ -107,7 +105,7 @@ def test_an_edit_that_widens_needs_acceptance(project, old, new, named):
     assert f"by {named}: undo that, or add --accept-changes" in project.refusal()
     assert named in project.refusal("--sandbox")
     with pytest.raises(SwitchError, match="app up --accept-changes"):
-        app_copy.load_running(project.values(""))
+        plan_in_use(project.values(""))
     project.up("--accept-changes")
     assert project.up().sandbox
 
@@ -115,20 +113,20 @@ def test_an_edit_that_widens_needs_acceptance(project, old, new, named):
 def test_a_flag_that_is_false_is_not_passed(project):
     project.up("--sandbox")
     project.write("app.toml", f"{FILE}direct-dns = false\n")
-    assert "--direct-dns" not in project.up().parts["web"].arguments()
+    assert "--direct-dns" not in project.up().parts["web"].all_options().arguments()
 
 
 @pytest.mark.parametrize(("written", "passed"), [("true", "always"), ("false", "never"), ('"auto"', "auto")])
 def test_the_trap_of_epoll_ctl_is_no_permission(project, written, passed):
     project.up("--sandbox")
     project.write("app.toml", f"{FILE}trap-epoll = {written}\n")
-    assert f"--trap-epoll={passed}" in project.up().parts["web"].arguments()
+    assert f"--trap-epoll={passed}" in project.up().parts["web"].all_options().arguments()
 
 
 def test_only_a_parts_own_links_to_foreign_names_lead_outside(project):
     links = 'link = ["pg=pg.corp.example", "store=db.shop"]\n'
     project.write("app.toml", f'{FILE}{links}[db]\nrun = "db"\nname = "db"\n[mail]\napp = {{ name = "mail.corp" }}\n')
-    spec = run_arguments.spec_of(options.read(run.COMMAND, project.up().parts["web"].arguments()))
+    spec = run_arguments.spec_of(options.read(run.COMMAND, project.up().parts["web"].all_options().arguments()))
     checked = check_request(spec.request()).options
     assert {"pg", "store", "db", "mail"} <= checked.link.keys()
     assert checked.outside_links == ("pg",)
@@ -142,8 +140,8 @@ def test_other_edits_need_none(project):
     project.write("app.toml", f'{edited}[job]\nrun = "job"\negress-allow = "c.example:22"\nhost-ports = [5432]\n')
     project.write(".env", "A=${HOME}${UNSET:-}\n")
     plan = project.up()
-    for arguments in (plan.options, plan.parts["web"].options):
-        assert {"--egress-allow=c.example", "--host-port=5432"} <= set(arguments)
+    for given in (plan.options, plan.parts["web"].options):
+        assert {"--egress-allow=c.example", "--host-port=5432"} <= set(given.arguments())
     project.write("app.toml", FILE)
     assert "a.example:80,443" in project.refusal()  # what was given up does not come back by itself
 
@@ -224,7 +222,7 @@ def test_the_files_variables_and_folders_apply_only_inside(project):
     project.write("sub/x", "")
     plan = Plan.from_json(json.loads(json.dumps(project.up("--sandbox").to_json())))
     part = plan.parts["web"]
-    launch = plan.launch(part.arguments(), part.folder, {"PATH": "/bin"}, part.variables(1))
+    launch = plan.launch(part.all_options(), part.folder, {"PATH": "/bin"}, part.variables(1))
     assert launch.folder == str(project.path)
     assert {"--sandbox", f"--workdir={project.path}/sub"} <= set(launch.options)
     assert {name: value for name, value in launch.env.items() if not name.startswith("APPSWITCH_SET_")} == {
@@ -266,13 +264,13 @@ def test_a_proxy_and_its_password(project):
     assert "takes no password" in project.refusal(proxy.replace("al@", f"al:{SECRET}@"))
     assert "could read or replace" in project.refusal(f"{proxy} --egress-proxy-password-file sites.txt")
     project.up(f"{proxy} --egress-proxy-password-file ../secrets/key --egress-report")
-    assert project.up().parts["web"].options[-3:] == [
+    assert project.up().parts["web"].options.arguments()[-3:] == [
         "--egress-proxy=http://al@proxy.example:3128",
         f"--egress-proxy-password-file={project.base}/secrets/key",
         "--egress-report",
     ]
     assert "could read or replace" in project.refusal("--read ../secrets")
-    assert project.up("--egress-proxy none --egress-report=no").options[-1] == "--egress-proxy=none"
+    assert project.up("--egress-proxy none --egress-report=no").options.arguments()[-1] == "--egress-proxy=none"
 
 
 def test_mistaken_options(project, monkeypatch):
@@ -318,7 +316,7 @@ def test_a_folder_that_is_made_again_stays_confined_and_so_does_the_moved_one(pr
     moved = project.path.rename(project.base / "moved")
     shutil.copytree(moved, project.path)
     monkeypatch.chdir(project.path)
-    assert app_copy.load_running(project.values("")).sandbox
+    assert plan_in_use(project.values("")).sandbox
     move(project, monkeypatch, "moved-again")
     assert project.up().sandbox
     assert project.up(f"--file {moved}").sandbox.folder == str(moved)

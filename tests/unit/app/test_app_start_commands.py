@@ -1,15 +1,11 @@
 """The words of `app up -- CMD`, what is remembered of them, and the command that a folder implies."""
 
-import hashlib
-import json
 import os
-from pathlib import Path
 
 import pytest
 
 from appswitch.app import servers
 from appswitch.app.file import loader, start_command
-from appswitch.app.host_ports import RememberedPorts
 from appswitch.control.errors import SwitchError
 
 DEV = '{"scripts": {"dev": "x"}}'
@@ -85,12 +81,3 @@ def test_the_suggested_command(tmp_path, files, command):
             path.write_text(text)
             path.chmod(0o755)
     assert f"`appswitch app up -- {command}`" in loader.missing_file_message(tmp_path / "web")
-
-
-def test_host_ports_keep_the_file_of_released_versions(tmp_path):
-    file = tmp_path / "host-ports" / f"{hashlib.sha256(b'/shop/.git').hexdigest()[:16]}.json"
-    remembered = RememberedPorts(Path("/shop/.git"), [str(tmp_path)])
-    remembered.write((5432,))
-    assert (json.loads(file.read_text()), remembered.read()) == ({"repository": "/shop/.git", "ports": "5432"}, (5432,))
-    remembered.write(())
-    assert not file.exists()

@@ -49,7 +49,8 @@ def test_an_application_covers_its_parts_its_includes_and_its_commands(tmp_path)
         (tmp_path / "app.toml").write_text(f'{text}\n[pay]\napp = "pay"\n')
         loaded = loader.load(tmp_path / "app.toml", "shop", {})
         options = {"app run": loaded.options} | {key: part.options for key, part in loaded.parts.items()}
-        return {key: [o.removeprefix("--egress-") for o in each if "--egress-" in o] for key, each in options.items()}
+        words = {key: each.arguments() for key, each in options.items()}
+        return {key: [o.removeprefix("--egress-") for o in each if "--egress-" in o] for key, each in words.items()}
 
     (tmp_path / "pay").mkdir()
     (tmp_path / "pay/list").write_text("c.test\n")

@@ -10,16 +10,17 @@ from pathlib import Path
 import pytest
 
 from appswitch import formats, release
-from appswitch.app.browse.profiles import BrowserDir, all_dirs
-from appswitch.app.host_ports import RememberedPorts
+from appswitch.app.browse.profiles import BrowserDir, BrowserRecord, all_dirs
+from appswitch.app.file import git_layout
+from appswitch.app.file.git_layout import RepositoryPlace
 from appswitch.app.sandbox.settings import SandboxSettings
 from appswitch.app.sandbox.store import ConfinementStore
 from appswitch.app.status import STOPPED, InstanceStatus
-from appswitch.app.store import docker_status, identity, state, temporary_folder
+from appswitch.app.store import checkouts, docker_status, earlier_files, identity, records, state, temporary_folder
 from appswitch.app.store.part_set import PartSet
-from appswitch.app.store.remembered import RememberedSetting
-from appswitch.app.store.state import CopyRecord, StateDir
-from appswitch.cli.commands.app import docker, remembered_commands
+from appswitch.app.store.registry import CopyRegistry
+from appswitch.app.store.settings import RepositorySettings, RepositoryValues, SharedCommand
+from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control import state_homes
 from appswitch.control.paths import RunDir
 from appswitch.features.apps.supervisor.part_hosts import PartHosts
@@ -99,6 +100,20 @@ class Stored:
             patch.setattr(os, "geteuid", lambda: 0)
             patch.setattr(os.path, "realpath", lambda path: path)
             return StateDir(RUN_DIR, name, home or self.home)
+
+    def origin(self, name: str) -> records.Origin:
+        return earlier_files.origin(self.copy(name).path, "")
+
+    def settings(self, name: str) -> RepositoryValues:
+        """Return the settings of the repository in /srv/NAME, and check that moving them into one file loses none."""
+        place = RepositoryPlace(Path("/srv", name, ".git"), Path())
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(git_layout, "outer_place", lambda _: place)
+            settings = RepositorySettings(Path("/srv", name), [self.home])
+        before = settings.read()
+        settings.update()
+        assert (settings.read(), earlier_files.settings([place], [self.home]).paths) == (before, [])
+        return before
 
     def credentials(self, host: str) -> HostCredentials:
         return HostCredentials(self.membership_path(host), trust_file.load(self.membership_path(host)))
@@ -226,30 +241,30 @@ def test_a_stopped_copy(stored: Stored) -> None:
         InstanceStatus(key, key, f"shop/{key}", needs, STOPPED, "", None)
         for key, needs in (("migrate", []), ("web", ["migrate"]))
     ]
-    expected = CopyRecord("shop", "/srv/shop/app.toml", False, True, BOOT, parts)
+    expected = RunStatus("shop", "/srv/shop/app.toml", False, True, BOOT, parts)
     assert json.dumps(copy.read()) == json.dumps(expected)
 
 
 @opens("its env files")
 def test_the_env_files_of_a_copy(stored: Stored) -> None:
-    assert stored.copy("shop").read_env_files() == [Path("/srv/shop/test.env")]
+    assert stored.origin("shop").env_files == ("/srv/shop/test.env",)
 
 
 @opens("remembered host ports")
 def test_remembered_host_ports(stored: Stored) -> None:
-    assert host_ports.show(RememberedPorts(Path("/srv/shop/.git"), [stored.home]).read()) == "5432,6379"
+    assert host_ports.show(stored.settings("shop").host_ports) == "5432,6379"
 
 
 @opens("a copy's origin")
 def test_the_origin_of_a_copy(stored: Stored) -> None:
     folder = FolderId(*stored.json("state/apps/*/shop/logs/origin.json")["folder"])
-    origin = state.read_origin(stored.copy("shop").path)
+    origin = stored.origin("shop")
     assert origin[:7] == (RUN_DIR.path, folder, True, True, True, False, "/srv/shop/.git")
 
 
 @opens("its application")
 def test_the_application_of_a_copy(stored: Stored) -> None:
-    assert state.read_origin(stored.copy("shop").path).application == "shop"
+    assert stored.origin("shop").application == "shop"
 
 
 @opens("links to state homes")
@@ -268,7 +283,7 @@ def test_a_sandbox(stored: Stored) -> None:
     assert saved.sandbox == SandboxSettings(str(folder), *paths, ("API_KEY",))
     assert (saved.egress_allow, host_ports.show(saved.host_ports)) == (("api.example.com:443",), "5432")
     assert {("egress-allow", "files.example.com:443"), ("name", "lab")} <= saved.accepted
-    assert (saved.run_options, saved.command) == (["--egress-report"], ())
+    assert (saved.run_options.arguments(), saved.command) == (["--egress-report"], ())
 
 
 @opens("the sandbox of a link")
@@ -321,13 +336,26 @@ def test_labels_from_an_image(stored: Stored) -> None:
 @opens("browser.json")
 def test_the_record_of_a_browser(stored: Stored) -> None:
     assert [each.record for each in all_dirs([stored.home])] == [("shop", "/srv/shop", MACHINE, 41000)]
-    assert BrowserDir.of_copy([stored.home], "shop", "/srv/shop").saved_port() == 41000
+    name, record = identity.browser_name("shop", "/srv/shop", MACHINE), BrowserRecord("shop", "/srv/shop", MACHINE)
+    assert BrowserDir.of_copy([stored.home], name, record).saved_port() == 41000
 
 
-@opens_unreleased("its checkout", "a copy's link to TMPDIR")
+@opens_unreleased("a copy's record", "a repository's settings")
+def test_a_record_and_settings(tmp_path: Path) -> None:
+    folder = FolderId(1, 2, "ab")
+    checkout = checkouts.KnownCheckout("/srv/shop", "shop\0token", "/srv/shop/.git", folder, "/srv/shop/.git", folder)
+    singletons = {"db": records.DataFolder("", "/srv/shop", folder)}
+    origin = records.Origin("/run/appswitch", folder, env_files=("/a.env",), command=("serve",), singletons=singletons)
+    record = records.change(records.new(str(tmp_path)), folder=folder, checkout=checkout, docker_engines=("/engine",))
+    assert [records.set_origin(record, tmp_path, origin)] == records.read_all([str(tmp_path)])
+
+    values = RepositoryValues((5432,), False, {"web": SharedCommand(("serve",), ("/srv/shop",))})
+    RepositorySettings(tmp_path, [str(tmp_path)]).update(lambda _: values)
+    assert RepositorySettings(tmp_path, [str(tmp_path)]).read() == values
+
+
+@opens_unreleased("a copy's link to TMPDIR")
 def test_the_places_of_a_copys_files(tmp_path: Path) -> None:
-    fields = {"version": 1, "command": ["serve"], "checkouts": ["/srv/tool"]}
-    assert remembered_commands._decode(fields) == (("serve",), ("/srv/tool",))
     (temporary := tmp_path / "app-1").mkdir()
     (tmp_path / "tmp").symlink_to(temporary)
     assert temporary_folder._existing(tmp_path) == str(temporary)
@@ -335,25 +363,32 @@ def test_the_places_of_a_copys_files(tmp_path: Path) -> None:
 
 @opens("a remembered command", "a sandbox's command", "a running copy's command")
 def test_start_commands(stored: Stored) -> None:
-    shared = RememberedSetting(remembered_commands._SETTING, Path("/srv/tool/.git"), [stored.home])
-    assert shared.read(remembered_commands._decode) == (("sleep", "602"), ())
-    assert stored.copy("tool").read_command() == ("sleep", "602")
+    assert stored.settings("tool").commands == {"": (("sleep", "602"), ())}
+    assert stored.origin("tool").command == ("sleep", "602")
     assert ConfinementStore([stored.home]).read(Path("/srv/ann/agent")).command == ("sleep", "601")
 
 
 @opens("the choice of --docker")
 def test_the_choice_of_docker(stored: Stored) -> None:
-    assert RememberedSetting(docker._SETTING, Path("/srv/shop/.git"), [stored.home]).read(docker._decode) is True
+    assert stored.settings("shop").docker is True
 
 
 @opens("a copy's Docker token", "its record", "its labels and prefix")
 def test_a_copy_still_owns_its_docker_objects(stored: Stored, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    token = identity._read_token(stored.folder / "git")
-    own = names.Names(identity.owner_for(token, ".", "trial", is_worktree=False))
-    [(record, path)] = identity.records([stored.home])
-    assert record[:6] == (own.owner, "trial", "/run/docker.sock", "/srv/shop", token, "/srv/shop/.git")
-    assert record.git_dir_id == record.common_dir_id == FolderId(*json.loads(path.read_bytes())["git_dir_id"])
+    token = checkouts._read_token(stored.folder / "git")
+    [earlier] = CopyRegistry([stored.home]).records
+    assert (earlier.name, earlier.checkout[:3]) == ("trial", ("/srv/shop", token, "/srv/shop/.git"))
+    assert earlier.checkout.git_dir_id == FolderId(*json.loads(earlier.path.read_bytes())["git_dir_id"])
+    (shop := stored.folder / "shop").mkdir()
+    (stored.folder / "git").rename(shop / ".git")
+    registry = CopyRegistry([stored.home])
+    record = registry.use_docker(
+        registry.register(shop / "(command)", "trial", "trial", stored.home, is_confined=False), "/a"
+    )
+    assert (record.docker_owner, record.docker_engines) == (earlier.docker_owner, ("/a", "/run/docker.sock"))
+    assert CopyRegistry([stored.home]).records == [record]
+    own = names.Names(record.docker_owner)
     volume = stored.json("engine/volume.json")
     assert (names.owner_of(volume), own.shown(names.name_of(volume))) == (own.owner, "data")
     assert own.shown_labels(names.labels_of(volume)) == {names.PROJECT_LABEL: "shop"}

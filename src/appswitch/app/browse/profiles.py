@@ -6,7 +6,6 @@ They are in the user's state home, or for a snap or a Flatpak in that package's 
 
 import fcntl
 import glob
-import hashlib
 import json
 import os
 import shutil
@@ -38,7 +37,7 @@ class BrowserRecord(NamedTuple):
 
 
 class BrowserDir:
-    """The directory of one copy's windows. The copy is known by its name and folder, which outlast its file."""
+    """The directory of one copy's windows. The copy's own record has its name."""
 
     def __init__(self, path: Path, record: BrowserRecord) -> None:
         self.path = path
@@ -47,11 +46,9 @@ class BrowserDir:
         self.proxy_log = path / "proxy.log"
 
     @classmethod
-    def of_copy(cls, homes: Sequence[str], name: str, folder: str) -> BrowserDir:
+    def of_copy(cls, homes: Sequence[str], name: str, record: BrowserRecord) -> BrowserDir:
         """Return the directory in the first of the state `homes` that has it, or else a new one in the first."""
-        record = BrowserRecord(name, folder, state.machine_id())
-        digest = hashlib.sha256(os.fsencode(f"{record.machine}\0{folder}")).hexdigest()[:12]
-        places = [Path(home, user_folders.BROWSERS, f"{name}-{digest}") for home in homes]
+        places = [Path(home, user_folders.BROWSERS, name) for home in homes]
         return cls(next(filter(os.path.isdir, places), places[0]), record)
 
     def saved_port(self) -> int:

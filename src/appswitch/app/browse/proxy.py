@@ -123,6 +123,7 @@ def _listen(directory: BrowserDir, homes: Sequence[str]) -> socket.socket:
     """Listen at the copy's lasting port, or at a new one if no window depends on that. Raises OSError, SwitchError."""
     if saved := directory.saved_port():
         if listener := _listen_at(saved):
+            directory.save_port(saved)  # the copy may have moved
             return listener
         if directory.browser_processes():
             raise SwitchError(

@@ -13,20 +13,8 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import NamedTuple
 
+from appswitch.app.store.records import Origin
 from appswitch.linux.folder_id import FolderId
-
-
-class Origin(NamedTuple):
-    """How a copy was started. It is stored as origin.json, whose keys are these field names."""
-
-    run_dir: str
-    folder: FolderId | None = None  # the identity of its file's folder, if that is known
-    has_default_switch: bool = False  # neither --run-dir nor APPSWITCH_RUN_DIR was given
-    has_default_name: bool = False  # --as was not given
-    has_default_file: bool = False  # its file is the one that the folder has without --file
-    is_sandboxed: bool = False
-    repository: str = ""  # the path under which its host ports are remembered
-    application: str = ""  # the name that it shares with the application's other copies, if that is known
 
 
 class Wanted(NamedTuple):
@@ -50,6 +38,7 @@ class Existing(NamedTuple):
     is_cut_off: bool = False  # its switch is gone or unreachable, and the next one cannot adopt its parts
     is_pinned_release: bool = False  # it runs under the real path of a release, and the target is the `current` link
     is_alternative: bool = False  # it has a start command and the target a Procfile, or the reverse
+    has_record_here: bool = False  # its record is that of a copy in the target's folder
 
 
 class Misfit(Enum):
@@ -100,7 +89,7 @@ def is_same_folder(one: FolderId | None, other: FolderId | None) -> bool:
 def runs_file(copy: Existing, file: str, origin: Origin) -> bool:
     """Return whether a copy is one of this file, under any name, and even if the folder or the file was renamed."""
     has_same_path = os.path.dirname(copy.file) == os.path.dirname(file)
-    if not (has_same_path or copy.is_pinned_release or is_same_folder(copy.origin.folder, origin.folder)):
+    if not (has_same_path or copy.is_pinned_release or _is_in_folder(copy, origin)):
         return False
     return (
         os.path.basename(copy.file) == os.path.basename(file)
@@ -108,6 +97,10 @@ def runs_file(copy: Existing, file: str, origin: Origin) -> bool:
         or copy.is_alternative
         or (copy.origin.has_default_file and origin.has_default_file)
     )
+
+
+def _is_in_folder(copy: Existing, origin: Origin) -> bool:
+    return copy.has_record_here or is_same_folder(copy.origin.folder, origin.folder)
 
 
 def _stands_for(copy: Existing, target: Wanted) -> bool:
@@ -123,7 +116,7 @@ def _misfit(copy: Existing, target: Wanted) -> Misfit | None:
     has_other_path = os.path.dirname(copy.file) != os.path.dirname(target.file)
     checks = (
         (copy.is_pinned_release, Misfit.PINNED_RELEASE),
-        (has_other_path and is_same_folder(copy.origin.folder, target.origin.folder), Misfit.MOVED),
+        (has_other_path and _is_in_folder(copy, target.origin), Misfit.MOVED),
         (copy.is_folder_gone, Misfit.FOLDER_GONE),
         (copy.file != target.file, Misfit.OTHER_FILE),
         (copy.name != target.name, Misfit.RENAMED),

@@ -23,7 +23,7 @@ class ForemanOptions:
     port: str | None = None
     env_files: list[str] | None = None
     env_line: int = 1
-    formation: dict[str, int] = field(default_factory=lambda: {"all": 1})
+    formation: dict[str, int] = field(default_factory=dict)
 
 
 def parse(path: str, text: str, warn: Callable[[str], object]) -> ForemanOptions:

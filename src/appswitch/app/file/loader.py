@@ -99,9 +99,9 @@ def _release_warnings(source: Source, release: Path) -> Iterator[str]:
     for entry in source.document.entries.values():
         if entry.singleton and "dir" not in entry.lines and Path(source.folders[entry.name]).is_relative_to(release):
             yield (
-                f"{source.document.path}:{entry.line}: {entry.name} runs in a release's folder, so each deploy "
-                "restarts it without the files that it has written there: set its `dir` to a folder outside the "
-                'releases. If it runs code of the release, move its data out of that folder, and set `dir` to "."'
+                f"{source.document.path}:{entry.line}: {entry.name} runs in a release's folder, so the next "
+                "deploy will be refused, because it would leave its files behind: set its `dir` to a folder outside "
+                'the releases. If it runs code of the release, keep its data elsewhere, and set `dir` to "."'
             )
     for included in source.included.values():
         yield from _release_warnings(included, release)

@@ -8,6 +8,7 @@ A name can have 128 characters. A part can have 256 host ports and 64 tags. With
 `calls` counts as a tag.
 """
 
+import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -30,24 +31,15 @@ from appswitch.app.file.document import (
     FileError,
     format_value,
 )
-from appswitch.app.plan import (
-    APP_VARIABLE,
-    EXCLUSIVE_OPTION,
-    SHARING_OPTION,
-    TRANSPORT_OPTION,
-    Part,
-    Plan,
-    digest,
-    identity_options,
-    link_options,
-)
+from appswitch.app.options import BY_NAME, ON, PartOptions, of_identity, of_links
+from appswitch.app.plan import APP_VARIABLE, TRANSPORT, Part, Plan, digest
 from appswitch.model.address import pack
-from appswitch.model.apps import app_tags
+from appswitch.model.apps import app_tags, opening
 from appswitch.model.identity import Refusal, check_name
-from appswitch.model.options import host_ports
-from appswitch.model.options.fields import Flag, Repeated
+from appswitch.model.options import exposure, host_ports
+from appswitch.model.options.fields import Repeated
 from appswitch.model.options.links import for_part
-from appswitch.model.options.program_spec import FIELDS, ProgramSpec
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
 from appswitch.text.similar import similar_names
 
@@ -56,7 +48,6 @@ MAX_NAME_LENGTH = 128
 #: The values of options of `appswitch run`, by name without `--`.
 Options = dict[str, list[str]]
 _EXCLUSIVE = ProgramSpec.exclusive_ports.option
-_FLAGS = {field.option for field in FIELDS if isinstance(field, Flag)}
 
 
 class Source(NamedTuple):
@@ -130,18 +121,20 @@ class Planner:
         self._add_file(root)
         needed = {key for part in self._parts.values() for key in part.needs}
         parts = {key: part._replace(is_needed=key in needed) for key, part in self._parts.items()}
-        options = [
-            *identity_options(root.host, self._digest),
-            f"--tag={app_tags.PART}={root.host}/{app_tags.COMMAND_PART}",
-        ]
-        options += [f"--ip={source.document.ip}"] if source.document.ip else []
-        options += link_options(self._links(root))
-        options += [f"--host-port={ports}" for ports in root.host_ports]
-        options += _as_arguments(root.outbound().options())
-        options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
-        options.append(SHARING_OPTION if source.document.options.get(_EXCLUSIVE) == ["false"] else EXCLUSIVE_OPTION)
+        options = (
+            of_identity(root.host, self._digest)
+            .with_tag(app_tags.PART, f"{root.host}/{app_tags.COMMAND_PART}")
+            .adding(ProgramSpec.ip, *filter(None, [source.document.ip]))
+        )
+        options += of_links(self._links(root)).adding(ProgramSpec.host_port, *root.host_ports)
+        options += PartOptions.of_table(root.outbound().options() | {"tag": _shared_groups(source.document)})
+        if source.document.options.get(_EXCLUSIVE) == ["false"]:
+            options = options.with_tag(app_tags.SHARES_PORTS)
+        else:
+            options = options.adding(ProgramSpec.exclusive_ports, ON)
+        options = options.adding(ProgramSpec.transport, TRANSPORT)
         env = source.dotenv | source.document.env
-        plan = Plan(root.host, self._file, parts, env, [*options, TRANSPORT_OPTION], application=source.name)
+        plan = Plan(root.host, self._file, parts, env, options, application=source.name)
         return plan._replace(asks_for_docker=_asks_for_docker(source))
 
     def _add_file(self, scope: _Scope) -> list[str]:
@@ -167,7 +160,7 @@ class Planner:
         if length > MAX_NAME_LENGTH:
             reason = f"the name {host} is longer than {MAX_NAME_LENGTH} characters: shorten it, or nest less deeply"
             raise FileError(path, line, reason)
-        with suppress(ValueError):  # `_run_arguments` reports an invalid address
+        with suppress(ValueError):  # `_checked` reports an invalid address
             if ip and (other := self._addresses.setdefault(pack(ip), host)) != host:
                 raise FileError(path, ip_line or line, f"{other} already has the address {ip}: choose another")
 
@@ -220,9 +213,10 @@ class Planner:
         tags += [f"{app_tags.SHARES_PORTS}=true"] if exclusive == ["false"] else []
         for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
-        arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)
-        published = [*options.get("open", ()), *options.get("expose", ())]
-        ports = [int(re.findall(r"\d+", text)[-1]) for text in published]  # the last number is the program's port
+        checked = PartOptions() if entry.kind == EXTERNAL else _checked(document.path, entry, options, tags, links)
+        openings = [opening.parse(text) for text in checked.values(ProgramSpec.open)]
+        exposures = [exposure.parse(text.partition("/")[0]) for text in checked.values(ProgramSpec.expose)]
+        ports = [each.port for each in openings] + [each.port for each in exposures]
         is_needed = any(entry.name in other.needs for other in scope.entries.values())
         is_server = ports or (is_needed and not entry.may_not_listen)
         return Part(
@@ -232,7 +226,7 @@ class Planner:
             command=entry.command,
             folder=source.folders.get(entry.name, source.folder),
             env=env,
-            options=arguments,
+            options=checked,
             links=links,
             needs=needs,
             instances=entry.instances,
@@ -242,11 +236,12 @@ class Planner:
             ready=LISTEN if isinstance(entry.ready, int) or (entry.ready == AUTO and is_server) else entry.ready,
             ports=[entry.ready] if isinstance(entry.ready, int) else ports,
             health=options.get("health", [""])[0].partition(":")[0].strip().lower(),
-            opens=[int(re.findall(r"\d+", text)[0]) for text in options.get("open", ())],  # the first is the host's
+            opens=[each.host_port for each in openings],
             opens_any=entry.opens_any,
             is_needed=False,
             stop_timeout=entry.stop_timeout,
             is_per_host=entry.per_host,
+            dir=os.path.normpath(entry.dir) if "dir" in entry.lines else "",
         )
 
 
@@ -349,15 +344,15 @@ def _dependency_order(document: AppFile) -> list[AppEntry]:
     return order
 
 
-def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str], links: dict[str, str]) -> list[str]:
-    """Return the arguments of `appswitch run` for an entry. Raises FileError if the switch would refuse them.
+def _checked(path: str, entry: AppEntry, options: Options, tags: list[str], links: dict[str, str]) -> PartOptions:
+    """Return the options of `appswitch run` for an entry. Raises FileError if the switch would refuse them.
 
     `tags` are the tags that make the program a part. `links` are validated too, but are not in the result.
     """
     for tag in options.get("tag", ()):
         if (key := tag.partition("=")[0]) in app_tags.KEYS:
             raise FileError(path, entry.line_of("tag"), f"the tag {key} is set by AppSwitch: choose another key")
-    arguments = _as_arguments(options | {"tag": [*options.get("tag", ()), *tags]})
+    checked = PartOptions.of_table(options | {"tag": [*options.get("tag", ()), *tags]})
     if "hostname" in options:
         options = options | {"hostname": [hostnames.example(options["hostname"][0], entry.instances)]}
     if problem := _refusal_message(options):
@@ -373,16 +368,7 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
         raise FileError(path, entry.line_of("needs" if entry.needs else "calls"), reason)
     if problem := _refusal_message(options | {"link": [*options.get("link", ()), *map("=".join, links.items())]}):
         raise FileError(path, entry.line, f"the application has too many parts with long names ({problem})")
-    return arguments
-
-
-def _as_arguments(options: Options) -> list[str]:
-    return [
-        f"--{key}" if key in _FLAGS else f"--{key}={value}"
-        for key, values in options.items()
-        for value in values
-        if key not in _FLAGS or value == "true"
-    ]
+    return checked
 
 
 def _without(options: Options, key: str) -> Options:
@@ -392,11 +378,7 @@ def _without(options: Options, key: str) -> Options:
 
 def _refusal_message(options: Options) -> str | None:
     """Return the message with which the switch would refuse these options, or None."""
-    values = {
-        field: options[field.option] if isinstance(field, Repeated) else options[field.option][0]
-        for field in FIELDS
-        if field.option in options
-    }
+    values = {BY_NAME[key]: given if isinstance(BY_NAME[key], Repeated) else given[0] for key, given in options.items()}
     try:
         check_request(ProgramSpec(values).request())
     except Refusal as refusal:

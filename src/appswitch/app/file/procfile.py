@@ -36,14 +36,14 @@ def parse(
     """Parse a Procfile, and warn of the lines that are skipped. Raises FileError.
 
     The first process gets `port` ($PORT), and each further one 100 more. `formation` has the number of instances by
-    name, with "all" for the others.
+    name, with "all" for the others. Without one, each process has one instance.
     """
     entries = _parse_lines(path, text, warn)
     first_port = whole(port.strip(), 1, 65535) if port else _FIRST_PORT
     if first_port is None:
         reason = f"$PORT is {document.format_value(port)}: set it to a port from 1 to 65535, or unset it"
         raise FileError(path, 1, reason)
-    counts = {name: formation.get(name, formation.get("all", 0)) for name in entries}
+    counts = {name: formation.get(name, formation.get("all", 0 if formation else 1)) for name in entries}
     if not any(counts.values()):
         raise FileError(path, 1, "the formation in .foreman starts none of these processes: add all=1 to it")
     for entry in entries.values():
@@ -52,6 +52,8 @@ def parse(
     for index, entry in enumerate(entry for entry in entries.values() if entry.kind == RUN):
         entry.env["PORT"] = str(first_port + _PORT_STEP * index)
         entry.instances = counts[entry.name]
+        if formation:
+            entry.lines["instances"] = entry.line
         if entry.name == "web":
             entry.ready, entry.opens_any = LISTEN, True
         else:

@@ -7,7 +7,7 @@ may have been killed. A *copy* is one running application, identified by its dig
 from appswitch.app import status
 from appswitch.app.parts.readiness import Observation, ObservedProgram
 from appswitch.app.status import InstanceStatus
-from appswitch.app.store.state import CopyRecord
+from appswitch.app.store.state import RunStatus
 from appswitch.model.apps.app_tags import COMMAND_PART
 from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.states import DENIED, DRAINING, UNHEALTHY
@@ -34,23 +34,23 @@ def diagnose_instance(row: InstanceStatus, copy_digest: str, observation: Observ
     return row
 
 
-def diagnose_copy(record: CopyRecord, observation: Observation | None, *, has_runner: bool) -> list[InstanceStatus]:
-    """Return the status of all of a copy's instances on this host, including those that `record` lacks."""
-    programs = {program.pid: program for program in (observation.own_programs(record.digest) if observation else ())}
+def diagnose_copy(run: RunStatus, observation: Observation | None, *, has_runner: bool) -> list[InstanceStatus]:
+    """Return the status of all of a copy's instances on this host, including those that `run` lacks."""
+    programs = {program.pid: program for program in (observation.own_programs(run.digest) if observation else ())}
     rows = []
-    for row in record.parts:
-        program = programs.pop(row.pid or 0, None) if record.is_of_this_boot else None
+    for row in run.parts:
+        program = programs.pop(row.pid or 0, None) if run.is_of_this_boot else None
         if has_runner:
-            row = diagnose_instance(row, record.digest, observation)
+            row = diagnose_instance(row, run.digest, observation)
         elif program:
             row = row._replace(state=status.ORPHANED, detail=_ORPHANED_DETAIL)
-        elif not record.ended and row.state != status.FAILED:
+        elif not run.ended and row.state != status.FAILED:
             row = row._replace(state=status.STOPPED, detail="", pid=None, urls=[])
         rows.append(row)
-    for program in programs.values():  # those that the record lacks
+    for program in programs.values():  # those that the status lacks
         if is_part(program) and not (program.managed and has_runner):
             rows = [row for row in rows if (row.label, row.state) != (program.label, status.STOPPED)]
-            rows.append(_unrecorded_status(program, record.name))
+            rows.append(_unrecorded_status(program, run.name))
     return rows
 
 

@@ -13,7 +13,7 @@ from appswitch.app.parts.drains import ProgramDrain
 from appswitch.app.parts.process_tree import STEP_INTERVAL, ProcessTree, stop_timeout
 from appswitch.app.parts.readiness import ObservedProgram, observe
 from appswitch.app.status import ORPHANED, InstanceStatus
-from appswitch.app.store.state import CopyRecord
+from appswitch.app.store.state import RunStatus
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.process import own_processes, procfs, program_processes
@@ -42,15 +42,15 @@ def pin_namespaces(run_dir: RunDir, copy_digest: str, programs: dict[ObservedPro
                 programs[program].close()
 
 
-def _find_running(run_dir: RunDir, record: CopyRecord) -> list[tuple[InstanceStatus, ProcessTree]]:
-    """Return the parts that still run. The switch is asked first; the saved record supplies the rest."""
-    recorded = {row.pid: row for row in record.parts if row.pid and record.is_of_this_boot}
-    by_label = {row.label: row._replace(name=row.key) for row in record.parts}  # for pids that were never recorded
+def _find_running(run_dir: RunDir, run: RunStatus) -> list[tuple[InstanceStatus, ProcessTree]]:
+    """Return the parts that still run. The switch is asked first; the saved status supplies the rest."""
+    recorded = {row.pid: row for row in run.parts if row.pid and run.is_of_this_boot}
+    by_label = {row.label: row._replace(name=row.key) for row in run.parts}  # for pids that were never recorded
     running: dict[int, tuple[InstanceStatus, ProcessTree]] = {}
     with suppress(SwitchError):
-        programs = [each for each in observe(run_dir, record.digest).own_programs(record.digest) if each.managed]
+        programs = [each for each in observe(run_dir, run.digest).own_programs(run.digest) if each.managed]
         trees = {program: ProcessTree(program.pid, is_child=False) for program in programs}
-        pin_namespaces(run_dir, record.digest, trees)
+        pin_namespaces(run_dir, run.digest, trees)
         for program, tree in trees.items():
             label = program.label or ""
             unknown = InstanceStatus(label, label, label, (), ORPHANED, "", program.pid)
@@ -76,7 +76,7 @@ def _stop_unreachable_runner(run_dir: RunDir, copy_digest: str, timeout: float) 
 
 def stop(
     run_dir: RunDir,
-    record: CopyRecord,
+    run: RunStatus,
     keys: Collection[str] | None,
     timeout: float | None,
     report: Callable[[str, str], None],
@@ -87,12 +87,12 @@ def stop(
     its own.
     """
     if keys is None:
-        longest = max((row.stop_timeout for row in record.parts if row.stop_timeout), default=None)
-        _stop_unreachable_runner(run_dir, record.digest, stop_timeout(timeout, longest))
-    graph, survivors = {row.key: row.needs for row in record.parts}, []
-    remaining = [(row, tree) for row, tree in _find_running(run_dir, record) if keys is None or row.key in keys]
+        longest = max((row.stop_timeout for row in run.parts if row.stop_timeout), default=None)
+        _stop_unreachable_runner(run_dir, run.digest, stop_timeout(timeout, longest))
+    graph, survivors = {row.key: row.needs for row in run.parts}, []
+    remaining = [(row, tree) for row, tree in _find_running(run_dir, run) if keys is None or row.key in keys]
     pids = {tree.root_pid for _, tree in remaining}
-    to_drain = drains.find(run_dir, record.digest, [row.label for row, _ in remaining], pids) if remaining else {}
+    to_drain = drains.find(run_dir, run.digest, [row.label for row, _ in remaining], pids) if remaining else {}
     draining: dict[ProcessTree, ProgramDrain] = {}
     while remaining:
         processes, still_needed = program_processes.scan(), plan.needed(graph, (row.key for row, _ in remaining))
@@ -109,7 +109,7 @@ def stop(
                 tree.close()
                 report(row.name, tree.outcome)
         time.sleep(STEP_INTERVAL)
-    wait_until_removed(run_dir, record.digest, pids)
+    wait_until_removed(run_dir, run.digest, pids)
     return survivors
 
 

@@ -1,4 +1,4 @@
-"""Builds the rows of `appswitch app ps` for one copy, from its runner's record and from the switch."""
+"""Builds the rows of `appswitch app ps` for one copy, from its runner's status and from the switch."""
 
 import os
 from collections import defaultdict
@@ -15,7 +15,7 @@ from appswitch.app.parts.remote_parts import ClusterParts, RemoteInstance
 from appswitch.app.plan import Part, Plan
 from appswitch.app.status import InstanceStatus
 from appswitch.app.store import docker_status
-from appswitch.app.store.state import CopyRecord, StateDir
+from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.model.serving.port_conflicts import Claimant
@@ -28,32 +28,32 @@ class ContestedPort(NamedTuple):
     holders: list[tuple[str, str]]  # each part's label and host
 
 
-def observe(run_dir: RunDir, record: CopyRecord) -> Observation | None:
+def observe(run_dir: RunDir, run: RunStatus) -> Observation | None:
     """Ask the switch about all of a copy's names. Return None if it does not answer."""
     observed = None
     with suppress(SwitchError):
-        names = {row.label.partition("/")[0] for row in record.parts}  # "shop" of "shop/api"
-        observed = readiness.observe(run_dir, record.digest, names)
-        running_names = {program.name for program in observed.own_programs(record.digest) if program.name}
+        names = {row.label.partition("/")[0] for row in run.parts}  # "shop" of "shop/api"
+        observed = readiness.observe(run_dir, run.digest, names)
+        running_names = {program.name for program in observed.own_programs(run.digest) if program.name}
         if missing := running_names - observed.hosts.keys():
-            observed = readiness.observe(run_dir, record.digest, {*observed.hosts, *missing})
+            observed = readiness.observe(run_dir, run.digest, {*observed.hosts, *missing})
     return observed
 
 
 def rows(
-    record: CopyRecord, observed: Observation | None, *, has_runner: bool, is_folder_gone: bool = False
+    run: RunStatus, observed: Observation | None, *, has_runner: bool, is_folder_gone: bool = False
 ) -> list[dict[str, Any]]:
     """Return a row for each instance of a copy's parts, with its ports if the switch has answered."""
     ports, localhost, published = {}, {}, {}
     if observed:
-        for program in observed.own_programs(record.digest):
+        for program in observed.own_programs(run.digest):
             ports[program.pid] = sorted({each.port for each in observed.listeners_of(program)})
             localhost[program.pid] = program.localhost
             published[program.pid] = program.published
     return [
         {
-            "app": record.name,
-            "folder": os.path.dirname(record.file),
+            "app": run.name,
+            "folder": os.path.dirname(run.file),
             "folder_gone": is_folder_gone,
             "part": row.name,
             "name": row.label,
@@ -67,21 +67,21 @@ def rows(
             "focused": bool(observed and observed.focused),
             "localhost": list(localhost.get(row.pid or 0) or ()),
         }
-        for row in diagnosis.diagnose_copy(record, observed, has_runner=has_runner)
+        for row in diagnosis.diagnose_copy(run, observed, has_runner=has_runner)
     ]
 
 
 def container_rows(
-    copy: StateDir, record: CopyRecord, observed: Observation | None, *, is_folder_gone: bool = False
+    copy: StateDir, run: RunStatus, observed: Observation | None, *, is_folder_gone: bool = False
 ) -> list[dict[str, Any]]:
     """Return a row with the keys of a part's for each running container of a copy with its own Docker."""
     if (docker := docker_status.read(copy)) is None or not copy.has_runner():
         return []
     found = []
     for container in sorted(docker.containers, key=lambda each: each.name):
-        name, label = f"docker:{container.name}", f"{record.name}/{PROXY_PART}"
+        name, label = f"docker:{container.name}", f"{run.name}/{PROXY_PART}"
         row = InstanceStatus(name, name, label, (), status.RUNNING, "", container.pid)
-        [fields] = rows(record._replace(ended=True, parts=[row]), None, has_runner=False, is_folder_gone=is_folder_gone)
+        [fields] = rows(run._replace(ended=True, parts=[row]), None, has_runner=False, is_folder_gone=is_folder_gone)
         ports = sorted({port for port, _ in container.ports})
         found.append(fields | {"ports": ports, "focused": bool(observed and observed.focused)})
     return found
@@ -149,5 +149,5 @@ def _remote_row(plan: Plan, part: Part | None, instance: RemoteInstance) -> dict
     """Return a row with the keys of a local one. `part` is None if only the other host's file has it."""
     key = part.key if part else instance.label.partition("/")[2]
     row = InstanceStatus(key, key, instance.label, (), instance.state, instance.detail, instance.pid)
-    [fields] = rows(CopyRecord(plan.name, plan.file, ended=True, parts=[row]), None, has_runner=False)
+    [fields] = rows(RunStatus(plan.name, plan.file, ended=True, parts=[row]), None, has_runner=False)
     return fields | {"ports": list(instance.ports), "host": instance.host or None}

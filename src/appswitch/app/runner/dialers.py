@@ -7,13 +7,14 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from appswitch.app.command import run_arguments
-from appswitch.app.plan import MANAGED_OPTION, Plan
+from appswitch.app.plan import Plan
 from appswitch.app.runner.instance import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import browse
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.model.apps import app_tags
 
 _COMMAND = (sys.executable, "-IS", os.path.join(os.path.dirname(os.path.abspath(browse.__file__)), "__main__.py"))
 #: Beyond this number, the oldest line may be logged again.
@@ -35,7 +36,8 @@ class Dialers:
 
     def start(self, plan: Plan, proxy_fd: int, shell: Mapping[str, str]) -> None:
         """Start a dialer for a proxy's socket, as `app run` would in `shell`, but without the copy's variables."""
-        launch = plan.launch([*plan.options, MANAGED_OPTION], plan.sandbox.folder if plan.sandbox else "/", shell, {})
+        options = plan.options.with_tag(app_tags.MANAGED)
+        launch = plan.launch(options, plan.sandbox.folder if plan.sandbox else "/", shell, {})
         arguments = run_arguments(self._run_dir, launch.options, _COMMAND)
         try:
             dialer = PartProcess(

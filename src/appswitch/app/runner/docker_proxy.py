@@ -140,7 +140,7 @@ class DockerProxy:
 
     def _start(self, shell: Mapping[str, str]) -> None:
         command = link.command(self._settings, docker_plan.opened_ports(self._plan))
-        arguments = run_arguments(self._run_dir, docker_plan.proxy_options(self._plan), command)
+        arguments = run_arguments(self._run_dir, docker_plan.proxy_options(self._plan).arguments(), command)
         self._last_lines.clear()
         try:
             self._acceptor = self._acceptor or self._listen()

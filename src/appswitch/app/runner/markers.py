@@ -9,11 +9,12 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
 from appswitch.app.command import run_arguments
-from appswitch.app.plan import MANAGED_OPTION, identity_options
+from appswitch.app.options import of_identity
 from appswitch.app.runner.instance import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.control.paths import RunDir
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.model.apps import app_tags
 
 #: A marker's command. It exits with the runner, because its stdin is then closed.
 _COMMAND = ("/bin/sh", "-c", "read -r _", "appswitch-app-marker")
@@ -59,7 +60,8 @@ class Markers:
         def warn(lines: list[str]) -> None:
             self._report(key, key, f"warning: other hosts may not see the name {name}: {' '.join(lines)}")
 
-        arguments = run_arguments(self._run_dir, [*identity_options(name, self._copy_digest), MANAGED_OPTION], _COMMAND)
+        options = of_identity(name, self._copy_digest).with_tag(app_tags.MANAGED)
+        arguments = run_arguments(self._run_dir, options.arguments(), _COMMAND)
         try:
             self.running[name] = PartProcess(
                 self._loop, arguments, "/", env, stdin=subprocess.PIPE, on_lines=warn, on_change=self._on_exit

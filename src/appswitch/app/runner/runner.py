@@ -21,7 +21,7 @@ from appswitch.app.logs import LogLine
 from appswitch.app.parts import readiness
 from appswitch.app.parts.process_tree import STEP_INTERVAL
 from appswitch.app.parts.readiness import Observation, ObservedProgram
-from appswitch.app.plan import MANAGED_OPTION, Invocation, Part, Plan, needed
+from appswitch.app.plan import Invocation, Part, Plan, needed
 from appswitch.app.runner import daemons, dependencies, exits, notices, polling, warnings
 from appswitch.app.runner.deploy import Deploy
 from appswitch.app.runner.dialers import Dialers
@@ -38,6 +38,7 @@ from appswitch.control.requests import OpenPort
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import program_processes
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
+from appswitch.model.apps import app_tags
 
 #: The maximum number of programs that register with the switch at the same time.
 _MAX_LAUNCHING = 16
@@ -512,9 +513,8 @@ class Runner:
         defaults = {"PAGER": "cat", "GIT_PAGER": "cat", **self.browser_variable}
         variables = defaults | self.plan.variables(part, instance.number, host)
         plan = self.plan._replace(sandbox=instance.sandbox)
-        return plan.launch(
-            [*part.instance_arguments(instance.number, host), MANAGED_OPTION], part.folder, shell, variables
-        )
+        options = part.instance_options(instance.number, host).with_tag(app_tags.MANAGED)
+        return plan.launch(options, part.folder, shell, variables)
 
     def _step_hints(self, part: Part) -> tuple[str, ...]:
         return tuple(dependencies.remote_step_hints(part, self.plan.parts, self._instances, self._observation))

@@ -21,7 +21,7 @@ from appswitch.app.logs import LogLine
 from appswitch.app.parts import listing, remote_parts
 from appswitch.app.runner.runner import Runner
 from appswitch.app.runner.turns import Turns
-from appswitch.app.store.state import CopyRecord, StateDir
+from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux.process import procfs
@@ -48,8 +48,8 @@ class SandboxRequests:
             case {"op": "watch"}:
                 return None
             case {"op": "ps"}:
-                record = CopyRecord(runner.plan.name, runner.plan.file, boot=procfs.boot_id(), parts=runner.rows())
-                rows = listing.rows(record, listing.observe(self._state.run_dir, record), has_runner=True)
+                run = RunStatus(runner.plan.name, runner.plan.file, boot=procfs.boot_id(), parts=runner.rows())
+                rows = listing.rows(run, listing.observe(self._state.run_dir, run), has_runner=True)
                 if message.get("all_hosts") or (message.get("if_spread") and runner.distributed):
                     cluster = remote_parts.find(self._state.run_dir, runner.plan, ask_hosts=False)  # that could block
                     return listing.with_other_hosts(rows, runner.plan, cluster)

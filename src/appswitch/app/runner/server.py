@@ -36,7 +36,6 @@ from pathlib import Path
 from appswitch import previous_release, release
 from appswitch.app import access, logs
 from appswitch.app.checkout_reports import CheckoutWatch
-from appswitch.app.copy.reconcile import Origin
 from appswitch.app.file import git_layout
 from appswitch.app.logs import LogLine
 from appswitch.app.parts import leftovers
@@ -50,7 +49,7 @@ from appswitch.app.runner.turns import Turns
 from appswitch.app.runner.updates import DeployRequest
 from appswitch.app.sandbox import lists
 from appswitch.app.status import RunnerBusy
-from appswitch.app.store.state import CopyRecord, StateDir, read_origin
+from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.channel import runner_socket
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
@@ -72,7 +71,7 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
     """Start a runner as a daemon, by a double fork, and return a connection to it. Raises OSError if that fails."""
     client_end, runner_end = socket.socketpair()
     with runner_end, state.listen() as listener, open(state.runner_log, "wb") as log:
-        state.write(CopyRecord(plan.name, plan.file))
+        state.write(RunStatus(plan.name, plan.file))
 
         def serve() -> None:
             pinning.pin(contents.RUN_MODULES)
@@ -109,12 +108,11 @@ class _Server:
         self._runner = Runner(self._loop, state.run_dir, plan, self._log)
         self._turns = Turns(self._runner)
         self._run_commands = RunCommands(state.run_dir, plan.digest)
-        self._origin: Origin | None = None
         self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
         self._clients[0].holds = self._clients[0].may_control = True
         self._is_started = self._is_kept = self._is_ending = False
         self._warning = ""
-        self._saved: CopyRecord | None = None
+        self._saved: RunStatus | None = None
         listener.setblocking(False)
         Acceptor(self._loop, listener.fileno(), self._on_accept).start()
         self._sandboxed: dict[CommandConnection, SandboxRequests] = {}
@@ -123,13 +121,8 @@ class _Server:
             self._listen_to_sandbox(plan.digest)
         self._handle_signals()
         if git_layout.places(Path(plan.file).parent):
-            try:
-                CheckoutWatch(self._loop, state.run_dir, plan)
-            except OSError as error:
-                self._warning = (
-                    f"until the next `appswitch app up`, localhost may lead from a new worktree to {plan.name}, "
-                    f"because its repository cannot be watched ({error.strerror}): raise fs.inotify.max_user_instances"
-                )
+            with suppress(OSError):  # the folder was removed just now
+                CheckoutWatch(self._loop, state.run_dir, plan, self._set_warning)
 
     def run(self) -> None:
         runner, deadline = self._runner, None
@@ -199,8 +192,6 @@ class _Server:
 
     def _on_accept(self, fd: int, _address: object) -> None:
         with suppress(OSError):
-            self._state.restore_logs(self._origin)
-        with suppress(OSError):
             if sock := _own_connection(fd):
                 self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
 
@@ -234,7 +225,11 @@ class _Server:
         client.begin_answer(message)
         match message:
             case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
-                plan = Plan.from_json(fields, message.get("named_fields"))
+                try:
+                    plan = Plan.from_json(fields, message.get("named_fields"))
+                except SwitchError as error:
+                    client.refuse(str(error))
+                    return
                 if docker := message.get("docker"):
                     plan = plan._replace(docker=DockerSettings.from_json(docker))
                 numbers, all_at_once = message.get("numbers", {}), bool(message.get("all_at_once"))
@@ -278,7 +273,6 @@ class _Server:
         if plan.docker != runner.plan.docker:
             client.refuse(f"{plan.name} runs with another choice of --docker: run `appswitch app down` first")
             return
-        self._origin = read_origin(self._state.path) or self._origin
         runner.browser_variable = window_requests.browser_variable(self._state, plan, request.shell or {})
         try:
             self._turns.apply(client, request, is_attached=not message.get("linger"))
@@ -316,19 +310,19 @@ class _Server:
     def _publish(self, *, ended: bool = False) -> None:
         """Save the status if it has changed, and send it to all commands."""
         runner, rows = self._runner, self._runner.rows()
-        record = CopyRecord(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
-        if record != self._saved:
+        run = RunStatus(runner.plan.name, runner.plan.file, runner.distributed, ended, parts=rows)
+        if run != self._saved:
             try:
-                self._state.write(record)
-                self._saved = record
+                self._state.write(run)
+                self._saved = run
             except OSError as error:  # not fatal: commands ask the runner, and `down` asks the switch
                 self._warn(error)
         event = {
             "event": "status",
             "release": release.NUMBER,
             **previous_release.RUNNER_FLAGS,
-            "file": record.file,
-            "distributed": record.distributed,
+            "file": run.file,
+            "distributed": run.distributed,
             "warning": self._warning,
             "parts": [row._asdict() for row in rows],
             "kept": self._is_kept,
@@ -351,12 +345,14 @@ class _Server:
         for client in self._clients:
             client.send_lines(key, lines)
         try:
-            self._state.restore_logs(self._origin)
+            self._state.logs.mkdir(0o700, exist_ok=True)  # the user may have deleted it
             logs.append(self._state.logs, key, lines)
         except OSError as error:
             self._warn(error)
 
     def _warn(self, error: OSError) -> None:
-        warning = f"some output was not saved in {self._state.logs}: {error.strerror}"
+        self._set_warning(f"some output was not saved in {self._state.logs}: {error.strerror}")
+
+    def _set_warning(self, warning: str) -> None:
         self._runner.is_dirty |= warning != self._warning
         self._warning = warning

@@ -9,6 +9,7 @@ from appswitch.app.parts.readiness import Observation, ObservedListener
 from appswitch.app.plan import Part
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps.url_names import url_host
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.routing.localhost_urls import url_hosts_in
 
 #: Matches the variables that differ between the terminals and commands of one user.
@@ -41,7 +42,7 @@ def comparable_shell(part: Part, first: Mapping[str, str], shell: Mapping[str, s
 
 def unusable_url(part: Part) -> str | None:
     """Return a warning if a part is given another's URL, although the worker does not see its connects."""
-    if "--generator=kernel" not in part.options:
+    if part.options.value(ProgramSpec.generator) != "kernel":
         return None
     hosts = (host for host in url_hosts_in([*part.command, *part.env.values()]) if host != url_host(part.host))
     if (host := next(hosts, None)) is None:

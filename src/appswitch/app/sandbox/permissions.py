@@ -9,20 +9,20 @@ The settings `egress-audit` and `egress` can lift the whole allow list, so even 
 `--accept-changes` for them.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from appswitch.app.file.document import EXTERNAL
+from appswitch.app.options import PartOptions
 from appswitch.app.plan import Plan
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list, host_ports
-from appswitch.model.options.program_spec import FIELDS
+from appswitch.model.options.fields import Flag
+from appswitch.model.options.program_spec import ProgramSpec
 
 NAME = "name"
 ALLOW = "egress-allow"
 HOST_PORT = "host-port"
-#: The options of `run` that give a program nothing. Any other is a permission, including those of future versions.
-_HARMLESS = frozenset(field.option for field in FIELDS if field.harmless)
 
 
 class Permission(NamedTuple):
@@ -52,7 +52,7 @@ def of_plan(plan: Plan) -> set[Permission]:
     found = set(_of_program(plan.options, plan.hosts))
     for part in plan.parts.values():
         if part.kind != EXTERNAL:
-            found.update(_of_program(part.arguments(), plan.hosts))
+            found.update(_of_program(part.all_options(), plan.hosts))
         if part.opens_any:
             found.add(_OPEN_ANY)
     return found
@@ -67,27 +67,27 @@ def of_host_ports(ports: host_ports.HostPorts) -> set[Permission]:
     return {Permission(HOST_PORT, host_ports.show((port,))) for port in ports}
 
 
-def _of_program(arguments: Sequence[str], own_hosts: Collection[str]) -> Iterator[Permission]:
-    options = [argument.removeprefix("--").partition("=")[::2] for argument in arguments]
-    tags = {value for key, value in options if key == "tag"}
-    own_tags = sorted(tag for tag in tags if tag.partition("=")[0] not in app_tags.KEYS)
+def _of_program(options: PartOptions, own_hosts: Collection[str]) -> Iterator[Permission]:
+    """Yield a permission for each option that is not declared as harmless, including those of future versions."""
+    own_tags = sorted({tag for tag in options.values(ProgramSpec.tags) if tag.partition("=")[0] not in app_tags.KEYS})
     yield Permission("tags", " ".join(map(repr, own_tags))) if own_tags else NO_TAGS
-    if f"{app_tags.PRIVATE}=true" in tags:
+    if options.has_tag(app_tags.PRIVATE):
         yield _OPEN_PRIVATELY
-    places = sorted({value for key, value in options if key == "at"})
-    for key, value in options:
-        if key in _HARMLESS or key in ("tag", "at") or (key, value) == ("egress", "deny"):
+    places = sorted(set(options.values(ProgramSpec.at)))
+    for field, value in options.given:
+        only_denies = field is ProgramSpec.egress and value == "deny"
+        if field.harmless or only_denies or field in (ProgramSpec.tags, ProgramSpec.at):
             continue
-        if key == ALLOW:
+        if field is ProgramSpec.egress_allow:
             yield from of_allow_list(allow_list.normalize([value]))
-        elif key == HOST_PORT:
+        elif field is ProgramSpec.host_port:
             yield from of_host_ports(host_ports.parse([value]))
-        elif key == "expose" and places:
-            yield from (Permission(key, f"{value} at {place}") for place in places)
-        elif key != "link":
-            yield Permission(key, value)
+        elif field is ProgramSpec.expose and places:
+            yield from (Permission(field.option, f"{value} at {place}") for place in places)
+        elif field is not ProgramSpec.link:
+            yield Permission(field.option, "" if isinstance(field, Flag) else value)
         elif value.partition("=")[2] not in own_hosts:
-            yield Permission(key, value.removesuffix("."))  # as the file has it (`links.for_part`)
+            yield Permission(field.option, value.removesuffix("."))  # as the file has it (`links.for_part`)
 
 
 def missing(wanted: Iterable[Permission], accepted: Collection[Permission]) -> list[Permission]:

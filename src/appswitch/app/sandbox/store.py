@@ -15,12 +15,14 @@ from typing import Any, NamedTuple
 
 from appswitch import formats
 from appswitch.app.file import releases
+from appswitch.app.options import ON, ClientFields, PartOptions
 from appswitch.app.sandbox.permissions import Permission
 from appswitch.app.sandbox.settings import SandboxSettings
 from appswitch.control.errors import SwitchError
 from appswitch.linux import folder_id, storage
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
+from appswitch.model.options.program_spec import ProgramSpec
 
 #: The suffix of an empty file, whose time says when the user has ended the sandbox of a `current` link.
 _ENDED = ".ended"
@@ -39,11 +41,14 @@ class Confinement(NamedTuple):
     command: Sequence[str] = ()  # the folder's own start command, if it has one
 
     @property
-    def run_options(self) -> list[str]:
+    def run_options(self) -> PartOptions:
         """The options that go to `run` as they are."""
-        values = {"--egress-proxy": self.egress_proxy, "--egress-proxy-password-file": self.password_file}
-        options = [f"{option}={value}" for option, value in values.items() if value]
-        return [*options, "--egress-report"] if self.egress_report else options
+        values = (
+            (ProgramSpec.egress_proxy, self.egress_proxy),
+            (ClientFields.egress_proxy_password_file, self.password_file),
+            (ClientFields.egress_report, ON if self.egress_report else ""),
+        )
+        return PartOptions(tuple((field, value) for field, value in values if value))
 
     def moved_to(self, folder: Path) -> Confinement:
         """Return the confinement after its folder was moved. The paths inside that folder follow it.
@@ -75,6 +80,11 @@ class ConfinementStore:
     def confined_folder(self, path: Path) -> Path | None:
         """Return the nearest confined folder at or above a real path."""
         return next((folder for folder in (path, *path.parents) if self._files(folder)), None)
+
+    def of_folder(self, folder: Path, link: Path | None) -> Confinement | None:
+        """Return the confinement of exactly this real folder, or that of its `current` link, if there is one."""
+        is_confined = self.confined_folder(folder) == folder or (link is not None and self.has_link(link))
+        return self.read(folder, link) if is_confined else None
 
     def has_link(self, link: Path) -> bool:
         """Return whether a path with a link has led to a confined folder."""

@@ -1,180 +1,102 @@
-"""Gives each copy its *owner*, the text that labels and prefixes its objects, and tells whose worktree was removed.
+"""Decides which record is a copy's, and derives the names of what a new copy owns. This module does no I/O.
 
-The owner derives from a random *token* in the checkout's git directory. Git keeps that directory when a worktree is
-moved or renamed, and deletes it with the worktree. A *record* in the user's state home says where the token was.
+A copy is a folder, with the name of `--as` and the file of `--file` if it has those. Its folder is recognized by the
+first of these that applies:
+
+1. The folder's identity, which survives a move within a file system.
+2. The token of its checkout, which survives a move to another. A worktree that is made again has a new one.
+3. Its path, where there is no token: outside git, behind a `current` link, and in a sandbox, which could forge one.
+
+For example, `git worktree move fix review` keeps the folder, so `review.shop` has the record and the data of
+`fix.shop`. A new worktree `fix` then has a new folder and a new token, and gets a new record.
 """
 
 import hashlib
-import json
 import os
-import secrets
-from collections.abc import Sequence
-from contextlib import suppress
-from enum import Enum, auto
-from pathlib import Path
+from collections.abc import Iterable
+from enum import IntEnum
 from typing import NamedTuple
 
+from appswitch.app.store.records import CopyRecord
 from appswitch.features.docker import names
-from appswitch.features.docker.settings import DockerError
-from appswitch.linux import folder_id, storage
 from appswitch.linux.folder_id import FolderId
-from appswitch.model.sandbox.user_folders import DOCKER
 
 
-class GitCheckout(NamedTuple):
-    """Where a copy's files are. Outside git, both directories are None, and `root` is the application's folder."""
+class Site(NamedTuple):
+    """What an application's folder shows of itself now."""
 
-    root: Path
-    git_dir: Path | None = None
-    common_dir: Path | None = None  # differs from `git_dir` in a linked worktree
-
-    @property
-    def is_worktree(self) -> bool:
-        return self.git_dir != self.common_dir
+    path: str
+    folder: FolderId | None = None  # None behind a `current` link
+    token: str = ""
+    subfolder: str = ""
+    is_confined: bool = False
 
 
-class Fate(Enum):
-    """What has become of a recorded copy's worktree."""
+class Evidence(IntEnum):
+    """Why a record is taken for a folder's. A higher value wins."""
 
-    PRESENT = auto()
-    REMOVED = auto()
-    FOLDER_GONE = auto()  # git still knows it, so it may have been moved
-    REPOSITORY_GONE = auto()  # that may have been moved, with the worktree
-
-
-class Record(NamedTuple):
-    """What is known of a copy. The field names are JSON keys."""
-
-    owner: str
-    name: str
-    engine: str
-    root: str
-    token: str
-    git_dir: str
-    git_dir_id: FolderId
-    common_dir: str
-    common_dir_id: FolderId
+    NONE = 0
+    PATH = 1
+    TOKEN = 2
+    FOLDER = 3
 
 
-def establish(checkout: GitCheckout, folder: Path, as_name: str, name: str, engine: str, homes: Sequence[str]) -> str:
-    """Return the owner of the copy `name` in `folder`, and record it. Raises DockerError.
+def evidence(record: CopyRecord, site: Site) -> Evidence:
+    """Return how surely a record is that of a copy in this folder."""
+    has_path = record.folder_path == site.path
+    recorded = record.checkout.token if record.checkout else ""
+    is_by_token = bool(recorded or site.token) and not (record.is_confined or site.is_confined)
+    has_token = is_by_token and (recorded, record.subfolder) == (site.token, site.subfolder)
+    # Without a handle, the same inode number may have passed to an unrelated folder.
+    if record.folder and site.folder and record.folder.matches(site.folder) and (site.folder.handle or has_token):
+        return Evidence.FOLDER
+    if is_by_token:
+        return Evidence.TOKEN if has_token and record.file else Evidence.NONE
+    return Evidence.PATH if has_path else Evidence.NONE
 
-    `as_name` is its name if --as has given that, or else "". The record goes into the first of the state `homes`.
+
+def find(records: Iterable[CopyRecord], site: Site, as_name: str, variant: str) -> CopyRecord | None:
+    """Return the record of the folder's copy with this chosen name and file, if it has one."""
+    own = (each for each in records if (each.as_name, each.variant) == (as_name, variant) and evidence(each, site))
+    return max(own, key=lambda each: evidence(each, site), default=None)
+
+
+def browser_name(name: str, folder: str, machine: str) -> str:
+    """Return the usual name of the directory with a copy's browser profiles."""
+    return f"{name}-{_digest(machine, folder)}"
+
+
+def own_browser_name(record: CopyRecord, others: Iterable[CopyRecord], machine: str) -> str:
+    """Return the directory that a copy has, or else the usual one, unless a copy elsewhere has that by now."""
+    wanted = record.browser or browser_name(record.name, record.folder_path, machine)
+    place = record.name, record.folder_path
+    is_taken = any(each.browser == wanted and (each.name, each.folder_path) != place for each in others)
+    return f"{record.name}-{record.id}" if is_taken else wanted
+
+
+def docker_owner(record: CopyRecord, site: Site, others: Iterable[CopyRecord], *, is_worktree: bool) -> str:
+    """Return the text that labels a copy's objects in Docker. Once the copy has one, it keeps that.
+
+    The first derives from the token, so that objects which are older than the record stay the copy's.
     """
-    git_dir, common_dir = checkout.git_dir, checkout.common_dir
-    if git_dir is None or common_dir is None:
-        return owner_for(f"{folder.name}\0{folder}", "", as_name, is_worktree=False)
-    try:
-        token = _read_token(git_dir)
-        if not token or any(_is_original(each, token, git_dir) for each, _ in records(homes)):
-            token = _new_token(git_dir, checkout.root.name, replace=bool(token))
-        owner = owner_for(token, os.path.relpath(folder, checkout.root), as_name, is_worktree=checkout.is_worktree)
-        places = str(git_dir), folder_id.of(git_dir), str(common_dir), folder_id.of(common_dir)
-        record = Record(owner, name, engine, str(checkout.root), token, *places)
-        paths = {path for each, path in records(homes) if each.owner == owner and each.engine == engine}
-        file_name = hashlib.sha256(os.fsencode(f"{owner}\0{engine}")).hexdigest()[:16]
-        for path in paths or [Path(homes[0], DOCKER, f"{file_name}.json")]:
-            if _read_record(path) != record:
-                file = storage.File(str(path), json.dumps(record._asdict()).encode(), 0o600)
-                storage.write_all([file], suffix=f".{os.getpid()}")
-    except OSError as error:
-        raise DockerError(
-            f"cannot record which containers are this copy's ({error.strerror}: {error.filename}): fix that, or add "
-            "--no-docker"
-        ) from None
+    if record.docker_owner and names.Names(record.docker_owner).is_separate == (is_worktree or bool(record.as_name)):
+        return record.docker_owner
+    token, subfolder = f"{os.path.basename(site.path)}\0{site.path}", ""
+    if record.checkout:
+        token, subfolder = record.checkout.token, record.subfolder
+    owner = derive_owner(token, subfolder, record.as_name, is_worktree=is_worktree)
+    if any(each.docker_owner == owner and each.file and not evidence(each, site) for each in others):
+        return derive_owner(token, record.id, record.as_name, is_worktree=is_worktree)  # a copy has moved from here
     return owner
 
 
-def owner_for(token: str, subfolder: str, as_name: str, *, is_worktree: bool) -> str:
+def derive_owner(token: str, subfolder: str, as_name: str, *, is_worktree: bool) -> str:
     """Derive an owner. The token begins with the name that its folder had first, which people can recognize."""
-    digest = hashlib.sha256(os.fsencode(f"{os.geteuid()}\0{token}\0{subfolder}\0{as_name}")).hexdigest()[:12]
+    digest = _digest(str(os.geteuid()), token, subfolder, as_name)
     if not as_name and not is_worktree:
         return names.main_owner(digest)
     return names.separate_owner(as_name or token.partition("\0")[0], digest)
 
 
-def records(homes: Sequence[str]) -> list[tuple[Record, Path]]:
-    """Return the user's records, each with its file."""
-    paths = (path for home in homes for path in sorted(Path(home, DOCKER).glob("*.json")))
-    return [(record, path) for path in paths if (record := _read_record(path))]
-
-
-def former_places(common_dir: Path, homes: Sequence[str]) -> list[Path]:
-    """Return the other paths that a repository's git directory has had."""
-    with suppress(OSError):
-        moved = (record for record, _ in records(homes) if record.common_dir != str(common_dir))
-        return [Path(each.common_dir) for each in moved if _is_same_folder(str(common_dir), each.common_dir_id)]
-    return []
-
-
-def fate_of(record: Record) -> Fate:
-    """Judge a copy. It counts as removed only if its repository is still in its place, and no longer has it."""
-    try:
-        if record.git_dir == record.common_dir or _read_token(Path(record.git_dir)) == record.token:
-            is_here = record.git_dir == record.common_dir or _is_checked_out(Path(record.git_dir))
-            return Fate.PRESENT if is_here else Fate.FOLDER_GONE
-        if not _is_same_folder(record.common_dir, record.common_dir_id):
-            return Fate.REPOSITORY_GONE
-        is_orphaned = os.path.lexists(f"{record.root}/.git") and not os.path.lexists(record.git_dir)
-        return Fate.PRESENT if is_orphaned or _is_same_folder(record.git_dir, record.git_dir_id) else Fate.REMOVED
-    except OSError:  # what cannot be inspected is not gone
-        return Fate.PRESENT
-
-
-def _is_checked_out(git_dir: Path) -> bool:
-    """Return whether the folder exists that git has recorded for a linked worktree."""
-    return os.path.lexists(git_dir / os.fsdecode((git_dir / "gitdir").read_bytes()).strip())
-
-
-def _is_same_folder(path: str, known: FolderId) -> bool:
-    try:
-        return known.matches(folder_id.of(path))
-    except FileNotFoundError, NotADirectoryError:
-        return False
-
-
-def _is_original(record: Record, token: str, git_dir: Path) -> bool:
-    """Return whether another repository still has this token, so that `git_dir` is a duplicate, as after `cp -r`."""
-    with suppress(OSError):
-        if record.token == token and not os.path.samefile(record.git_dir, git_dir):
-            return _read_token(Path(record.git_dir)) == token
-    return False
-
-
-def _token_file(git_dir: Path) -> Path:
-    return git_dir / f"appswitch-docker-{os.geteuid()}"
-
-
-def _read_token(git_dir: Path) -> str:
-    """Return the token, or "" if there is none. Raises OSError."""
-    try:
-        fd = os.open(_token_file(git_dir), os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
-    except FileNotFoundError, NotADirectoryError:
-        return ""
-    with open(fd, "rb") as file:
-        return "\0".join(os.fsdecode(file.read(1024)).splitlines())
-
-
-def _new_token(git_dir: Path, label: str, *, replace: bool) -> str:
-    """Store a new token and return it, unless another command has just stored one. Raises OSError."""
-    path = _token_file(git_dir)
-    draft = f"{path}.{os.getpid()}"
-    storage.write_atomically(draft, os.fsencode(f"{label}\n{secrets.token_hex(16)}\n"))
-    try:
-        if not replace:
-            with suppress(FileExistsError, PermissionError):  # the latter if the file system has no hard links
-                os.link(draft, path)
-        if replace or not _read_token(git_dir):
-            os.replace(draft, path)
-    finally:
-        storage.remove_durably(draft)
-    return _read_token(git_dir)
-
-
-def _read_record(path: Path) -> Record | None:
-    try:
-        document = json.loads(path.read_bytes())
-        record = Record(*(document[field] for field in Record._fields))
-        return record._replace(git_dir_id=FolderId(*record.git_dir_id), common_dir_id=FolderId(*record.common_dir_id))
-    except OSError, ValueError, LookupError, TypeError:
-        return None
+def _digest(*texts: str) -> str:
+    return hashlib.sha256(os.fsencode("\0".join(texts))).hexdigest()[:12]

@@ -1,4 +1,4 @@
-"""The state directory of one running application (a *copy*): its runner's lock and socket, last status and logs.
+"""The directory of one *run* of a copy: its runner's lock and socket, its last status, and its logs.
 
 The *runner* is the process that supervises the application. The directory belongs to the user, so logs outlive both
 the runner and the switch.
@@ -16,7 +16,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from appswitch.app import plan
-from appswitch.app.copy.reconcile import Origin
 from appswitch.app.file import start_command
 from appswitch.app.status import InstanceStatus
 from appswitch.app.store import temporary_folder
@@ -24,16 +23,13 @@ from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import storage
-from appswitch.linux.folder_id import FolderId
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import unix_paths
 
 _RUNNER_LOG = "runner.log"
-#: A new runner empties `logs`, so this file never describes an earlier one.
-_ORIGIN = "logs/origin.json"
 
 
-class CopyRecord(NamedTuple):
+class RunStatus(NamedTuple):
     """The contents of status.json, whose keys are these field names."""
 
     name: str
@@ -104,19 +100,19 @@ class StateDir:
             sock.close()
         return sock is not None
 
-    def read(self) -> CopyRecord | None:
+    def read(self) -> RunStatus | None:
         """Return the saved status, or None if it is missing or a power cut has damaged it."""
         try:
             document = json.loads((self.path / "status.json").read_bytes())
-            record = CopyRecord(*(document[field] for field in CopyRecord._fields))
-            return record._replace(parts=[InstanceStatus.from_json(row) for row in document["parts"]])
+            status = RunStatus(*(document[field] for field in RunStatus._fields))
+            return status._replace(parts=[InstanceStatus.from_json(row) for row in document["parts"]])
         except OSError, ValueError, LookupError, TypeError:
             return None
 
-    def write(self, record: CopyRecord) -> None:
+    def write(self, status: RunStatus) -> None:
         """Save the status, without fsync because the parts do not survive a crash. Needs the lock. Raises OSError."""
-        document = record._asdict() | {"parts": [row._asdict() for row in record.parts]}
-        document["boot"] = record.boot or procfs.boot_id()
+        document = status._asdict() | {"parts": [row._asdict() for row in status.parts]}
+        document["boot"] = status.boot or procfs.boot_id()
         storage.replace_without_sync(str(self.path / "status.json"), json.dumps(document).encode())
 
     def saved_at(self) -> float:
@@ -125,69 +121,6 @@ class StateDir:
             return (self.path / "status.json").stat().st_mtime
         except OSError:
             return 0.0
-
-    def write_origin(self, origin: Origin) -> None:
-        """Save what `read_origin` returns. Call this after `listen`. Raises SwitchError."""
-        try:
-            if origin != read_origin(self.path):
-                self.logs.mkdir(0o700, exist_ok=True)
-                storage.replace_without_sync(str(self.path / _ORIGIN), json.dumps(origin._asdict()).encode())
-        except OSError as error:
-            raise self.unusable_error(error) from None
-
-    def restore_logs(self, origin: Origin | None) -> None:
-        """Create the folder of the logs again if it was deleted, with the origin that it had. Raises OSError."""
-        if (self.path / _ORIGIN).exists():
-            return
-        self.logs.mkdir(0o700, exist_ok=True)
-        if origin is not None:
-            storage.write_atomically(str(self.path / _ORIGIN), json.dumps(origin._asdict()).encode())
-
-    def read_env_files(self) -> list[Path] | None:
-        """Return the files of --env-file with which the copy was started, or None if the option was not given."""
-        try:
-            return [Path(name) for name in json.loads((self.path / "env-files.json").read_bytes())]
-        except OSError, ValueError, TypeError:
-            return None
-
-    def write_env_files(self, files: Sequence[Path] | None) -> None:
-        """Save what `read_env_files` returns. Raises SwitchError."""
-        path = self.path / "env-files.json"
-        try:
-            if files is None:
-                path.unlink(missing_ok=True)
-            else:
-                storage.write_atomically(str(path), json.dumps(list(map(str, files))).encode())
-        except OSError as error:
-            raise self.unusable_error(error) from None
-
-    def read_command(self) -> Sequence[str]:
-        """Return the words of the start command with which the copy was last started, or none."""
-        try:
-            return start_command.decode(json.loads((self.path / "command.json").read_bytes()))
-        except OSError, ValueError, TypeError:
-            return ()
-
-    def write_command(self, words: Sequence[str]) -> None:
-        """Save what `read_command` returns. Raises SwitchError."""
-        path = self.path / "command.json"
-        try:
-            if not words:
-                path.unlink(missing_ok=True)
-            elif tuple(words) != self.read_command():
-                storage.write_atomically(str(path), json.dumps(list(words)).encode())
-        except OSError as error:
-            raise self.unusable_error(error) from None
-
-
-def read_origin(path: Path) -> Origin | None:
-    """Return how the copy with the directory `path` was started, or None if that is not stored."""
-    try:
-        document = {"application": ""} | json.loads((path / _ORIGIN).read_bytes())  # a stored origin may lack that
-        origin = Origin(*(document[field] for field in Origin._fields))
-        return origin._replace(folder=FolderId(*document["folder"]))
-    except OSError, ValueError, LookupError, TypeError:
-        return None
 
 
 def is_runner_log(path: Path) -> bool:
@@ -199,20 +132,20 @@ def home_of(path: Path) -> str:
     return str(path.parents[2])
 
 
-def copies(run_dir: RunDir, home: str) -> list[tuple[StateDir, CopyRecord]]:
-    """Return this user's copies under a switch, whether running or not."""
+def runs(run_dir: RunDir, home: str) -> list[tuple[StateDir, RunStatus]]:
+    """Return this user's runs under a switch, whether running or not."""
     try:
         states = [StateDir(run_dir, name, home) for name in sorted(os.listdir(_base_dir(run_dir, home)))]
     except OSError:
         return []
-    return [(state, record) for state in states if (record := state.read())]
+    return [(state, status) for state in states if (status := state.read())]
 
 
 def prune(run_dir: RunDir, home: str) -> None:
     """Remove the logs and the TMPDIR of copies that have ended and whose file is gone, as in a deleted worktree."""
-    for state, record in copies(run_dir, home):
-        is_over = record.ended or not record.is_of_this_boot
-        if is_over and not start_command.file_exists(record.file) and (lock := state.lock()) is not None:
+    for state, status in runs(run_dir, home):
+        is_over = status.ended or not status.is_of_this_boot
+        if is_over and not start_command.file_exists(status.file) and (lock := state.lock()) is not None:
             temporary_folder.remove(state.path)
             shutil.rmtree(state.path, ignore_errors=True)
             os.close(lock)

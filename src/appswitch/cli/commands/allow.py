@@ -14,7 +14,8 @@ from appswitch.control.requests import ChangeAllowLists, GetAllowLists
 from appswitch.launch import allow_list_file
 from appswitch.model.apps import app_tags
 from appswitch.model.options import allow_list, allow_list_changes
-lazy from appswitch.cli.commands.app import list_changes
+lazy from appswitch.app.copy.discovery import UserCopies
+lazy from appswitch.app.sandbox import list_changes
 lazy from appswitch.cli.profiles import lasting_change
 
 _REMOVE = Option("--remove", "", "remove the destinations from the list instead")
@@ -70,7 +71,7 @@ def _show_lasting_change(profile_path: str, uid: int | None, entries: str, *, is
 def _tell_runners(values: Values, target: str, rows: Sequence[Row], entries: str) -> None:
 
     targets = {target.lower(), *(app_tags.row_label(row) for row in rows if row["part"])}
-    list_changes.tell_runners(values, targets, entries, remove=values.flag(_REMOVE.name))
+    list_changes.tell_runners(UserCopies(values.one("--run-dir")), targets, entries, remove=values.flag(_REMOVE.name))
 
 
 def _as_file(rows: Sequence[Row]) -> str:

@@ -9,6 +9,6 @@ client, and `engine.py` to the engine.
 
 The proxy is a program of the copy (`program.py`), so it listens on the copy's localhost. It follows the containers
 (`tracker.py`), and forwards their ports (`forwarding.py`). The copy's runner starts it, and does for it what needs the
-machine's network (`link.py`). Commands use `contexts.py` to find the engine, `identity.py` to choose the prefix, and
-`housekeeping.py` to stop and remove containers.
+machine's network (`link.py`). Commands use `contexts.py` to find the engine, and `housekeeping.py` to stop and remove
+containers. `app/store/identity.py` chooses the prefix.
 """

@@ -10,14 +10,15 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 
 from appswitch.app import access, logs, plan, status
+from appswitch.app.copy.apply import handling_signals
+from appswitch.app.copy.locate import Locator
 from appswitch.app.file.document import format_names
 from appswitch.app.keyboard import Keyboard, PipedInput
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.session import Session
 from appswitch.app.store.state import StateDir
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app.request import handling_signals
+from appswitch.cli.commands.app import arguments
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
@@ -30,15 +31,16 @@ _QUIET_TIME, _MAX_ANSWER_TIME = 1.0, 10.0
 
 def attach(values: Values, args: list[str]) -> int:
     """Attach to the named part, or else to those that wait at a debugger's prompt, or else to all."""
-    copy, record = app_copy.find(values)
+    locator = Locator(arguments.parse(values))
+    copy = locator.run().state
     access.check_caller(copy.run_dir)
     if (sock := copy.connect()) is None:
-        raise SwitchError(app_copy.not_running_message(values, record))
+        raise SwitchError(locator.copies.not_running_message(copy.name))
     output: list[LogLine] = []
     with closing(Session(copy, sock, lambda _, lines: output.extend(lines))) as session:
         session.send("watch")
         session.wait(lambda: True)
-        keys = _select(session, record.name, args)
+        keys = _select(session, copy.name, args)
         session.send("watch", follow=keys)
         session.wait(lambda: True)
         since = time.time()
@@ -54,7 +56,7 @@ def attach(values: Values, args: list[str]) -> int:
             _relay(session, keys, printer, output, since)
     if session.is_closed or not _running(session, keys):
         return print_stderr(f"{format_names(keys)} no longer {'runs' if len(keys) == 1 else 'run'}")
-    return print_stderr(f"detached: {record.name} keeps running")
+    return print_stderr(f"detached: {copy.name} keeps running")
 
 
 def _interrupt(_signum: int, _frame: object) -> None:

@@ -8,19 +8,20 @@ from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 
-from appswitch.app.browse import browsers, policies, profiles, proxy, settings, urls, window
+from appswitch.app.browse import browsers, policies, proxy, settings, urls, window
 from appswitch.app.browse.browsers import Browser
 from appswitch.app.browse.profiles import BrowserDir, BrowserRecord
 from appswitch.app.browse.proxy import ProxyConnection, ProxyOptions
-from appswitch.app.copy import discovery
-from appswitch.app.copy.reconcile import Origin
+from appswitch.app.copy import planning
+from appswitch.app.copy.discovery import Run, UserCopies
+from appswitch.app.copy.locate import Locator
 from appswitch.app.file.document import format_names
 from appswitch.app.parts import listing
 from appswitch.app.sandbox.store import ConfinementStore
 from appswitch.app.session import Session
-from appswitch.app.store.state import CopyRecord, StateDir
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import switches
+from appswitch.app.store import identity, state
+from appswitch.app.store.state import RunStatus
+from appswitch.cli.commands.app import arguments
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control import state_homes, wire
@@ -50,44 +51,44 @@ For Firefox, copy {file} into a new profile.
 
 def browse(values: Values, args: list[str]) -> int:
     """Open a URL, or the copy's own, in the copy's window."""
+    locator = Locator(arguments.parse(values))
     if confine.is_nested():
-        return _ask_own_runner(values, args)
+        return _ask_own_runner(values, locator, args)
     if args and values.flag(PROXY_ONLY.name):
         raise UsageError(f"{PROXY_ONLY.name} opens no window: leave the URL out")
     apparmor_label.leave_own_profile()  # otherwise the browser would inherit it
-    copy, record = app_copy.find(values)
-    record = _check_runner(values, copy, record)
-    homes = switches.state_homes(values)
-    directory = BrowserDir.of_copy(homes, record.name, os.path.dirname(record.file))
+    run = locator.run()
+    copy, current = run.state, _check_runner(run)
+    homes, folder = locator.copies.homes, str(run.file.parent)
+    directory = BrowserDir.of_copy(homes, _browser_name(run), BrowserRecord(run.name, folder, state.machine_id()))
     state_homes.record(directory.home, copy.run_dir, permanently=True)  # so that every sandbox can hide it
     if values.flag(PROXY_ONLY.name):
         with closing(_connect_proxy(values, directory, homes)) as connection:
             return _serve_proxy(directory, connection)
-    observed = listing.observe(copy.run_dir, record)
-    rows = listing.rows(record, observed, has_runner=True) + listing.container_rows(copy, record, observed)
-    pages = urls.pages(record.name, rows)
-    url = _url(values, record, pages, args)
+    observed = listing.observe(copy.run_dir, current)
+    rows = listing.rows(current, observed, has_runner=True) + listing.container_rows(copy, current, observed)
+    pages = urls.pages(current.name, rows)
+    url = _url(locator.copies, current, pages, args)
     browser = _find_browser(homes)
     with closing(_connect_proxy(values, directory, homes)) as connection:
         window.open_url(browser, directory, connection, url)
-    print_status(f"opened {url} in the window of {record.name}")
+    print_status(f"opened {url} in the window of {current.name}")
     if not args and pages[1:]:
         print_stderr(f"it also serves {format_names(pages[1:])}")
     return 0
 
 
-def _ask_own_runner(values: Values, args: list[str]) -> int:
+def _ask_own_runner(values: Values, locator: Locator, args: list[str]) -> int:
     """Have the runner open the window of the copy in which this command runs. Raises SwitchError."""
-    own = app_copy.enclosing(values)
+    own = locator.copies.enclosing()
     has_options = values.flag(PROXY_ONLY.name) or values.flag(ANY_USER.name)
-    if own is None or has_options or app_copy.find(values)[0].path != own[0].path:
+    if own is None or has_options or locator.run().state.path != own.state.path:
         raise SwitchError(
             "under AppSwitch, this command only opens its own copy's window: run it in a terminal outside"
         )
-    copy, record = own
-    _check_runner(values, copy, record)
+    copy, current = own.state, _check_runner(own)
     if (sock := copy.connect()) is None:
-        raise SwitchError(f"{record.name} is stopping: run `appswitch app up` outside")
+        raise SwitchError(f"{current.name} is stopping: run `appswitch app up` outside")
     with closing(Session(copy, sock, lambda *_: None)) as session:
         exit_code, lines = session.ask("browse", url=args)
     for line in lines:
@@ -105,39 +106,29 @@ def advice(values: Values, name: str) -> str:
     return f"for a window whose localhost is {name}'s, run `{shlex.join(['appswitch', 'app', 'browse', *options])}`"
 
 
-def prune(values: Values) -> int:
-    """Remove the profiles of the copies whose folder is gone, and return the exit code."""
-    exit_code = 0
-    for directory in profiles.all_dirs(switches.state_homes(values)):
-        name, folder, *_ = directory.record
-        if not discovery.is_folder_gone(CopyRecord(name, f"{folder}/{name}"), Origin("")):
-            continue
-        subject = f"the browser profile of {name} ({folder})"
-        try:
-            if directory.remove():
-                print_status(f"removed {subject}")
-            else:
-                warn(f"{subject} is in use: close its windows, and run this again")
-        except OSError as error:
-            exit_code = print_stderr(f"cannot remove {subject}: {error.strerror} at {error.filename}", 1)
-    return exit_code
+def _browser_name(run: Run) -> str:
+    """Return the name of the directory with the browser profiles of a run's copy."""
+    if run.record is not None:
+        return run.record.browser
+    return identity.browser_name(run.name, str(run.file.parent), state.machine_id())
 
 
-def _check_runner(values: Values, copy: StateDir, record: CopyRecord) -> CopyRecord:
-    """Return the copy's current record. Raises SwitchError unless it has a runner that can start a dialer."""
+def _check_runner(run: Run) -> RunStatus:
+    """Return a run's current status. Raises SwitchError unless it has a runner that can start a dialer."""
+    copy, current = run.state, run.status
     if (sock := copy.connect()) is not None:
         with closing(Session(copy, sock, lambda *_: None)) as session:
             session.send("watch")
             if not session.wait(lambda: True, _TIMEOUT):
-                raise SwitchError(f"the runner of {record.name} does not answer: see {copy.runner_log}")
-        if session.file == record.file and not session.is_ending:
-            return record._replace(parts=session.rows)
-    raise SwitchError(f"{record.name} is not running from `appswitch app up` on this host: start it with that")
+                raise SwitchError(f"the runner of {current.name} does not answer: see {copy.runner_log}")
+        if session.file == current.file and not session.is_ending:
+            return current._replace(parts=session.rows)
+    raise SwitchError(f"{current.name} is not running from `appswitch app up` on this host: start it with that")
 
 
-def _url(values: Values, record: CopyRecord, pages: Sequence[str], args: Sequence[str]) -> str:
+def _url(copies: UserCopies, current: RunStatus, pages: Sequence[str], args: Sequence[str]) -> str:
     """Return the URL to open, given those of the copy's pages. Raises SwitchError or UsageError."""
-    names = [each.name for _, each in app_copy.live_copies(values)]
+    names = [run.name for run in copies.live_runs()]
     for name in (name for name in names for word in args if word.strip().lower() in (name, name.partition(".")[0])):
         raise UsageError(f"{args[0].strip()} is a copy: run this in its folder, or write http://{name} for that host")
     default = next(iter(pages), None)
@@ -146,7 +137,7 @@ def _url(values: Values, record: CopyRecord, pages: Sequence[str], args: Sequenc
     except ValueError as error:
         raise UsageError(str(error)) from None
     if url is None:
-        raise SwitchError(f"no part of {record.name} serves a page now: see `appswitch app ps`, or give a whole URL")
+        raise SwitchError(f"no part of {current.name} serves a page now: see `appswitch app ps`, or give a whole URL")
     return url
 
 
@@ -173,7 +164,7 @@ def _find_browser(homes: Sequence[str]) -> Browser:
 def _connect_proxy(values: Values, directory: BrowserDir, homes: Sequence[str]) -> ProxyConnection:
     """Return a connection to the copy's proxy, once that has a working dialer. Raises SwitchError."""
     name, any_user = directory.record.name, values.flag(ANY_USER.name)
-    request_dialer = partial(_request_dialer, values, directory.record, app_copy.environment())
+    request_dialer = partial(_request_dialer, values.one("--run-dir"), directory, planning.environment())
     connection = proxy.connect(directory, ProxyOptions(any_user, homes, request_dialer))
     if any_user and not connection.any_user:
         raise SwitchError(
@@ -189,14 +180,13 @@ def _connect_proxy(values: Values, directory: BrowserDir, homes: Sequence[str]) 
     return connection
 
 
-def _request_dialer(values: Values, wanted: BrowserRecord, shell: dict[str, str], sock: socket.socket) -> None:
+def _request_dialer(run_dir: str | None, directory: BrowserDir, shell: dict[str, str], sock: socket.socket) -> None:
     """Give a socket to the copy's runner, wherever that is by now. This runs in the proxy. Raises OSError."""
     with suppress(SwitchError):
-        for copy, record in app_copy.known_copies(values):
-            is_wanted = (record.name, os.path.dirname(record.file)) == (wanted.name, wanted.folder)
-            if is_wanted and (runner := copy.connect()):
+        for run in UserCopies(run_dir).runs:
+            if _browser_name(run) == directory.path.name and (runner := run.state.connect()):
                 with runner:
-                    wire.send(runner, {"op": "dialer", "digest": record.digest, "env": shell}, [sock.fileno()])
+                    wire.send(runner, {"op": "dialer", "digest": run.digest, "env": shell}, [sock.fileno()])
                 return
 
 

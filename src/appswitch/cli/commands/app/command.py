@@ -7,18 +7,16 @@ import os
 
 from appswitch.app.output import OutputClosed
 from appswitch.cli.commands.app import (
+    arguments,
     attach,
     browse,
-    docker,
+    config,
     focus,
-    hosts,
     inside,
     own_copy,
-    sandbox,
     start,
     stop,
     units,
-    up_arguments,
     view,
 )
 from appswitch.cli.main import print_stderr
@@ -40,6 +38,7 @@ _HOST_PORTS = Option(
 )
 _READY_TIMEOUT = Option("--timeout", "TIME", "how long to wait for readiness in total (default: 5m for each instance)")
 _ALL_AT_ONCE = Option("--all-at-once", "", "replace all instances of a part together, not one at a time")
+_FORCE = Option("--force", "", "start a part on this host although another host has it; this moves a singleton")
 _STOP_TIMEOUT = Option("--timeout", "TIME", "how long to wait for a part to exit (default: its stop-timeout, or 10s)")
 
 _UP = Subcommand(
@@ -51,23 +50,23 @@ _UP = Subcommand(
     (
         Option("--detach", "", "return when all parts are ready, and leave them running", short="-d"),
         Option("--only", "", "start only the named parts, and remember them; the others run on other hosts"),
-        hosts.FORGET,
-        up_arguments.FORGET,
-        hosts.FORCE,
+        Option("--forget-parts", "", "forget the parts that --only has named on this host"),
+        start.FORGET_COMMAND,
+        _FORCE,
         _ALL_AT_ONCE,
         _READY_TIMEOUT,
         _ENV_FILE,
         _HOST_PORTS,
-        docker.ON,
-        docker.OFF,
-        *sandbox.OPTIONS,
+        Option("--docker", "", "give each copy its own Docker containers and data; remembered for all worktrees"),
+        Option("--no-docker", "", "end that; the copies' containers and volumes are kept"),
+        *arguments.SANDBOX_OPTIONS,
     ),
     examples=("", "-d", "-- npm run dev", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
     common_options="--detach --only --env-file --host-ports --docker --timeout --sandbox --egress-allow --file --as",
     option_groups={
         "Options": "--detach --only --forget-parts --forget-command --force --all-at-once --timeout --env-file "
         "--host-ports --docker --no-docker",
-        "Sandbox options": " ".join(option.name for option in sandbox.OPTIONS),
+        "Sandbox options": " ".join(option.name for option in arguments.SANDBOX_OPTIONS),
     },
     details="""
 Without -d, it shows the output until Ctrl-C. Run again, it restarts the parts that have changed. It replaces the
@@ -76,8 +75,8 @@ folder's copy if that was renamed, has lost its switch, or runs in a folder that
 A command after -- becomes the part `main`. Once it has started, it is remembered for this folder in all worktrees of
 the repository, and wins over a Procfile. Words that all name parts of the folder's file are not a command.
 
-Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses a
-part with `singleton = true` that another host has. That guards against mistakes, and is no lock.
+Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses to
+add a part that another host runs, unless that has `instances`. That guards against mistakes, and is no lock.
 
 With --docker, the Docker commands of the parts and of `app run` act on this copy alone, and its containers' ports are
 on its localhost. The main folder's copy keeps its containers. A plain terminal is outside every copy.
@@ -104,7 +103,7 @@ _PRUNE = Subcommand(
     "stop the copies whose folder is gone",
     stop.prune,
     "Stop all your copies whose folder was removed or moved, and delete their logs and browser profiles.",
-    (_STOP_TIMEOUT, docker.REMOVE),
+    (_STOP_TIMEOUT, Option("--docker", "", "also remove the containers, volumes and networks of removed worktrees")),
     examples=("", "--docker"),
     details="""
 `appswitch app ps --all` marks these copies with (gone). Without --docker, what they have left in Docker is only
@@ -170,6 +169,20 @@ is `missing`. JSON has those rows, and the key `host`, only with --all-hosts.
 JSON: [{app, folder, folder_gone, part, name, state, outdated, detail, pid, ports, published: ["ip:port"], links,
 focused, localhost}].""",
 )
+_CONFIG = Subcommand(
+    "config",
+    "",
+    "show or unset what `up` has remembered",
+    config.config,
+    "List the settings that `up` has remembered for this folder, or forget some of them.",
+    (config.UNSET, OUTPUT),
+    examples=("", "--unset host-ports", "--unset all"),
+    details="""
+A setting is named after its option. Its scope is all worktrees of the repository, this folder, this run of the copy, or
+this host. A copy that runs stays as it is until the next `up`.
+
+JSON: [{setting, value, scope}].""",
+)
 _FOCUS = Subcommand(
     "focus",
     "[NAME]",
@@ -178,7 +191,10 @@ _FOCUS = Subcommand(
     "Lead this machine's localhost to the TCP ports of the named copy, or of this folder's.",
     (Option("--no-forward", "", "only for the ports of `open` and `expose`; ends an earlier forwarding"), OUTPUT),
     examples=("", "review.shop"),
-    details="JSON: [{app, port, name, problem}].",
+    details="""
+A client that works in one of the repository's worktrees reaches that folder's copy, whichever has the focus.
+
+JSON: [{app, port, name, problem}].""",
 )
 _BROWSE = Subcommand(
     "browse",
@@ -241,7 +257,7 @@ _EXPORT = Subcommand(
     "Write a systemd unit for each of these parts and what they need, or for all parts.",
     (
         Option("--only", "", "export only the named parts; the others run on other hosts"),
-        hosts.FORCE,
+        _FORCE,
         Option("--to", "DIR", "where to write the units (default: systemd's folder)"),
         Option("--user", "USER", "write system units that run as this user"),
         _ENV_FILE,
@@ -274,6 +290,7 @@ COMMAND = ParentCommand(
         _LOGS,
         _ATTACH,
         _PS,
+        _CONFIG,
         _BROWSE,
         _FOCUS,
         _RUN,
@@ -298,7 +315,6 @@ A file looks like this (docs/reference/app-file.md):
         "stop": "down",
         "status": "ps",
         "ls": "ps",
-        "config": "check",
         "--follow": "--file names the file",
     },
     main=main,

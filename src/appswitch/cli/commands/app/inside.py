@@ -12,12 +12,13 @@ from contextlib import closing
 from typing import NoReturn
 
 from appswitch.app import plan, status
+from appswitch.app.copy import deploy
+from appswitch.app.copy.apply import wait_or_interrupt
+from appswitch.app.copy.deploy import DeployOptions
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.session import Session
-from appswitch.cli.commands.app import deploy, view
-from appswitch.cli.commands.app.deploy import DeployOptions
-from appswitch.cli.commands.app.request import wait_or_interrupt
+from appswitch.cli.commands.app import arguments, view
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.parsing.options import Values
 from appswitch.control import client
@@ -70,7 +71,7 @@ def _logs(values: Values, args: list[str]) -> int:
 
 
 def _restart(values: Values, args: list[str]) -> int:
-    options = DeployOptions.parse(values)
+    options = arguments.deploy_options(values)
     with closing(_open_session()) as session:
         session.ask("watch")
         labels = {row.key: row.label for row in session.rows}
@@ -87,7 +88,7 @@ def _up(values: Values, args: list[str]) -> int:
     """Start those instances of the named parts, or of all, that were started from outside and are down now."""
     for option in (each for each in values.given() if each not in _OPTIONS_OF_UP):
         raise SwitchError(f"inside a sandbox, `appswitch app up` changes no settings: give {option} outside")
-    options = DeployOptions.parse(values)
+    options = arguments.deploy_options(values)
     with closing(_open_session()) as session:
         try:
             keys = _select(session, args)

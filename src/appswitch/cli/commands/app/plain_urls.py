@@ -6,11 +6,11 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from appswitch.app import logs
+from appswitch.app.copy import planning
+from appswitch.app.copy.apply import StartRequest
 from appswitch.app.file.document import format_names
 from appswitch.app.parts import readiness
 from appswitch.app.plan import URL_VARIABLE
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app.request import StartRequest
 from appswitch.control.errors import SwitchError
 from appswitch.model.apps.url_names import with_host
 
@@ -37,7 +37,7 @@ def find(request: StartRequest, urls: Mapping[str, str]) -> PlainUrls:
     for url, name in urls.items():
         if ports[url] in focused:
             plain.setdefault(with_host(url, "localhost"), name)
-    shell = app_copy.environment()
+    shell = planning.environment()
     variables = (item for key in request.keys for item in (shell | plan.parts[key].env).items())
     return PlainUrls(plain, _warning(variables, set(ports.values()) - focused))
 

@@ -1,7 +1,6 @@
 """`appswitch app up`, `restart` and `run`: the subcommands that start parts, the entries of an application file.
 
-They send a `StartRequest` to the runner, the background process that supervises one *copy*, or running instance, of
-the application. `has_joined` means that it was already up. A "distributed" copy has parts on other hosts (--only).
+Each locates the copy, loads its plan, compares that with what runs, and applies the difference (`app/copy/`).
 """
 
 import os
@@ -13,27 +12,22 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from appswitch.app import gradle, status
+from appswitch.app import status
 from appswitch.app.command import become, run_command
+from appswitch.app.copy import apply, compare, hosts, planning, start_commands, stopping
+from appswitch.app.copy.apply import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
+from appswitch.app.copy.locate import Locator
 from appswitch.app.file import releases
 from appswitch.app.keyboard import Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.parts import diagnosis, readiness
-from appswitch.app.plan import APP_VARIABLE, Plan, select_instances
-from appswitch.cli.commands.app import browse, docker, host_ports, hosts, plain_urls, stop, switches, up_arguments
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app.deploy import DeployOptions
-from appswitch.cli.commands.app.placement import CopyPlacement
-from appswitch.cli.commands.app.request import (
-    INTERRUPTS,
-    REPEAT_DELAY,
-    StartRequest,
-    handling_signals,
-    runner_died_error,
-)
+from appswitch.app.plan import APP_VARIABLE, Plan
+from appswitch.cli import which_switch
+from appswitch.cli.commands.app import arguments, browse, plain_urls, stop
+from appswitch.cli.commands.run import find_or_start_switch
 from appswitch.cli.main import print_status, print_stderr, warn
-from appswitch.cli.parsing.options import UsageError, Values
+from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -41,147 +35,91 @@ from appswitch.launch.foreground import start_child
 from appswitch.linux.process import signalling
 from appswitch.model.apps.url_names import localhost_url
 
+FORGET_COMMAND = Option("--forget-command", "", "forget the command that was given after --, and use the folder's file")
+#: These options lose no effect if nothing starts.
+_OPTIONS_OF_FORGETTING = (FORGET_COMMAND.name, "--detach", "--file", "--as", "--run-dir", "--switch")
 #: Seconds. The list of URLs follows a pause in the output, so that it comes after the servers' own greetings.
 _PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
 
 
 def up(values: Values, args: list[str]) -> int:
     """Start the named parts and their dependencies, or all parts, or the command after `--`."""
-    distributed = values.flag("--only")
-    if distributed and not args:
+    if values.flag("--only") and not args:
         raise UsageError("--only needs the parts that run on this host: appswitch app up --only PART...")
-    options = DeployOptions.parse(values)
-    target = up_arguments.interpret(values, args)
-    if values.flag(up_arguments.FORGET.name) and not up_arguments.forget(values):
+    options, locator = arguments.deploy_options(values), Locator(arguments.parse(values))
+    target = start_commands.interpret(locator, args, follow_dashes=values.words_after_dashes == len(args))
+    if values.flag(FORGET_COMMAND.name) and not _forget_command(values, locator, target):
         return 0
-    args = target.parts
-    plan, confiner = app_copy.load_with_confiner(values, is_up=True, file=target.file, command=target.command)
-    up_arguments.check_program(target, plan)
-    docker.check_options(values, plan)
-    keys = plan.select(args, with_needs=not distributed)
-    placement = CopyPlacement(values, plan, "up")
-    switches.warn_if_unchosen(values, plan, placement.state.run_dir)
-    plan = _complete(values, plan, placement, "up")
-    if placement.host_parts.is_limited and not distributed:
-        keys, distributed = placement.host_parts.select(args), True
-        placement.host_parts.announce(keys)
-    keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
-    request = StartRequest(
-        placement, plan, keys, options, distributed=distributed, env_files=_env_files(values, plan, placement)
-    )
-    if confiner.is_new:
-        _check_unconfined_programs(values, plan, placement)
-    confiner.save(plan.name)
-    up_arguments.announce(values, target, plan)
-    host_ports.prepare_up(values, plan, placement.state)
-    docker.prepare_up(values, plan, placement.state)
-    if not placement.state.has_runner() and (warning := gradle.shared_home_warning(plan, app_copy.environment())):
-        warn(warning)
-    on_started = partial(up_arguments.on_started, values, request) if target.command else None
+
+    copy = locator.default_copy(is_up=True, file=target.file, command=target.command)
+    plan = planning.load(copy)
+    start_commands.check_program(target, plan)
+    change = compare.for_up(copy, plan, target.parts, find_or_start_switch)
+    _warn_if_unchosen(values, plan, change.placement.state.run_dir)
+    apply.remember_choices(copy, change)
+    start_commands.announce(locator, target, plan)
+
+    request, advice = StartRequest(change, options), browse.advice(values, plan.name)
+    on_started = partial(_remember_command, locator, request) if target.command else None
     if values.flag("--detach"):
-        return _start_detached(request, on_started, advice=browse.advice(values, plan.name))
-    return _start_attached(request, on_started, browse.advice(values, plan.name), all_parts=not args)
+        return _start_detached(request, on_started, advice=advice)
+    return _start_attached(request, on_started, advice, all_parts=not target.parts)
 
 
-def _complete(values: Values, plan: Plan, placement: CopyPlacement, command: str) -> Plan:
-    """Keep what is remembered for a repository that has moved, and return the plan with its host ports and Docker."""
-    former_repository = placement.former_repository()
-    up_arguments.follow_move(values, plan, former_repository)
-    plan = host_ports.follow_move(values, plan, former_repository)
-    command = "up" if placement.replaced else command
-    return docker.apply(values, plan, placement.state, has_default_name=placement.has_default_name, command=command)
+def _forget_command(values: Values, locator: Locator, target: start_commands.UpTarget) -> bool:
+    """Carry out --forget-command, and return whether a file remains for `up` to start."""
+    if target.command:
+        raise UsageError(f"{FORGET_COMMAND.name} contradicts the command after --: leave one out")
+    unused = [each for each in values.given() if each not in _OPTIONS_OF_FORGETTING]
+    if unused and locator.written_file() is None:
+        raise UsageError(
+            f"without an app.toml or Procfile, {FORGET_COMMAND.name} starts nothing: leave {unused[0]} out"
+        )
+    return start_commands.forget(locator)
 
 
-def _with_replaced_parts(plan: Plan, keys: list[str], placement: CopyPlacement, *, distributed: bool) -> list[str]:
-    """Add the parts that run in a replaced copy, because naming some parts must not stop the others."""
-    wanted = [key for key in plan.parts if key in keys or key in placement.replaced_keys]
-    return plan.select(wanted, with_needs=not distributed) if wanted and placement.replaced_keys else keys
+def _remember_command(locator: Locator, request: StartRequest) -> None:
+    """Remember a newly given command, unless it has exited at once, as a test or a mistake does. Raises SwitchError."""
+    if exited := [row for row in request.session.rows if row.state == status.EXITED]:
+        request.errors.print_last_lines(exited[0], "the command has exited, so it is not remembered")
+    else:
+        locator.commands.write(Path(request.plan.file).parent, request.plan.command)
 
 
-def _env_files(values: Values, plan: Plan, placement: CopyPlacement) -> list[Path] | None:
-    """Return the files of --env-file. Without that option, a copy keeps those of the one that it replaces."""
-    chosen = app_copy.chosen_env_files(values)
-    return app_copy.kept_env_files(values, plan) if chosen is None and placement.replaced else chosen
-
-
-def _check_unconfined_programs(values: Values, plan: Plan, placement: CopyPlacement) -> None:
-    """Raise SwitchError if a folder that is about to be confined has programs that would stay outside the sandbox."""
-    app_copy.check_other_copies(values, plan, [copy for copy, _ in placement.replaced])
-    digests = {plan.digest, *(record.digest for _, record in placement.replaced)}
-    run_dir = placement.state.run_dir
-    for program in (each for digest in digests for each in readiness.observe(run_dir, digest).own_programs(digest)):
-        if not program.managed:
-            raise SwitchError(
-                f"{program.label} (pid {program.pid}) would stay outside the sandbox, because systemd, `app exec` or "
-                "`app run` has started it: stop it first"
-            )
+def _warn_if_unchosen(values: Values, plan: Plan, run_dir: RunDir) -> None:
+    """Warn if a copy starts under the user's own switch, although root's is up and the user has chosen neither."""
+    uid = os.geteuid()
+    if not which_switch.is_unchosen_own(values, run_dir, uid):
+        return
+    problem = f"{plan.name} runs under your own switch in {run_dir}, and not under root's"
+    if values.flag("--only") and not readiness.observe(run_dir, plan.digest).cluster:
+        problem += ", so its parts stay outside the cluster, and other hosts cannot reach them"
+    warn(
+        f"{problem}. To use root's, run `appswitch app down`, {which_switch.steps_to_system(uid)}, and repeat this "
+        "command. To keep your own without this warning, give --switch own"
+    )
 
 
 def restart(values: Values, args: list[str]) -> int:
     """Reload the application file, and restart the named parts, or else those that were started on this host."""
-    options, plan = DeployOptions.parse(values), app_copy.load_running(values)
-    labels = {key: part.label for key, part in plan.parts.items()}
-    named, numbers = select_instances(labels, {key: part.instances for key, part in plan.parts.items()}, args)
-    selected = plan.select(named)
-    placement = CopyPlacement(values, plan, "restart")
-    plan = _complete(values, plan, placement, "restart")
-    if not placement.replaced:  # otherwise all instances stop, and must start again
-        options = options._replace(numbers=numbers)
-    run_dir, record = placement.state.run_dir, placement.previous_record()
-    started = {row.key for row in record.parts}
-    running = {row.key for row in record.parts if row.state != status.STOPPED}
-    if not args:
-        in_use = running if running and not record.ended else started
-        selected = [key for key in selected if key in in_use] or selected
-    if placement.host_parts.is_limited:
-        own = placement.host_parts.select(selected if args else [])
-        selected = [key for key in selected if key in own] or own
-        record = record._replace(distributed=True)
-        started.update(own)
-    if record.distributed:
-        observed = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
-        moved = {key for key in set(selected) - running if readiness.other_hosts(plan.parts[key], observed)}
-        if elsewhere := [key for key in selected if key not in started or key in moved]:
-            if args or elsewhere == selected:
-                raise SwitchError(
-                    f"{elsewhere[0]} does not run on this host: restart it where it runs, or add it here with "
-                    f"`appswitch app up -d --only {elsewhere[0]}`"
-                )
-            selected = [key for key in selected if key not in elsewhere]
-    keys = plan.select(selected, with_needs=not record.distributed) if selected else []
-    keys = _with_replaced_parts(plan, keys, placement, distributed=record.distributed)
-    env_files = _env_files(values, plan, placement)
-    request = StartRequest(
-        placement, plan, keys, options, distributed=record.distributed, restart=selected, env_files=env_files
-    )
-    return _start_detached(request, outlive_foreground=False)
+    options, copy = arguments.deploy_options(values), Locator(arguments.parse(values)).copy_in_use()
+    change = compare.for_restart(copy, planning.load(copy), args, find_or_start_switch)
+    return _start_detached(StartRequest(change, options), outlive_foreground=False)
 
 
 def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If that is down on all hosts, start it for the command's duration."""
-    options, plan = DeployOptions.parse(values), app_copy.load_running(values)
-    placement = CopyPlacement(values, plan, "run")
-    plan = _complete(values, plan, placement, "run")
-    run_dir, keys, distributed = placement.state.run_dir, plan.select([]), False
-    runs_elsewhere = (
-        not placement.replaced_keys and not placement.state.has_runner() and placement.host_parts.are_all_remote
-    )
-    if placement.replaced_keys:
-        distributed = placement.previous_record().distributed
-        keys = _with_replaced_parts(plan, [], placement, distributed=distributed) or keys
-    elif placement.host_parts.is_limited and not placement.state.has_runner() and not runs_elsewhere:
-        keys, distributed = placement.host_parts.select([]), True
-    env_files = _env_files(values, plan, placement)
-    request = StartRequest(
-        placement, plan, keys, options, distributed=distributed, for_command=True, env_files=env_files
-    )
+    options, copy = arguments.deploy_options(values), Locator(arguments.parse(values)).copy_in_use()
+    change = compare.for_command(copy, planning.load(copy), find_or_start_switch)
+    plan, placement, request = change.plan, change.placement, StartRequest(change, options)
+    run_dir = placement.state.run_dir
     variables = plan.env | {APP_VARIABLE: plan.name} | _switch_variable(plan, run_dir)
-    launch = plan.launch(plan.options, _command_folder(plan), app_copy.environment_in(plan, placement.state), variables)
+    launch = plan.launch(plan.options, _command_folder(plan), planning.environment_in(plan, placement.state), variables)
     argv = run_command(run_dir, launch.options, command)
     env = launch.env
     if plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release
         os.chdir(launch.folder)
-    if runs_elsewhere:
+    if change.runs_elsewhere:
         if problem := readiness.name_conflict(plan, readiness.observe(run_dir, plan.digest, plan.hosts)):
             raise SwitchError(problem)
         become(argv, env)
@@ -306,7 +244,7 @@ def _start_attached(
 
     def has_stopped() -> bool:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
-        return bool(interrupt_times) and stop.has_stopped(session, keys)
+        return bool(interrupt_times) and stopping.has_stopped(session, keys)
 
     def is_starting() -> bool:
         return bool(status.unsettled(session.rows, own_keys) or own_keys.intersection(session.deploy.keys))
@@ -345,7 +283,7 @@ def _start_attached(
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed
-        stop.stop_without_runner(request.state, None, timeout=None)
+        stopping.stop_without_runner(request.state, None, timeout=None)
         raise runner_died_error(request.state)
     if signal.SIGINT in signums and not session.survivors:  # a host that shuts down sends SIGTERM, and keeps them
         hosts.release_singletons(request.state.run_dir, plan.digest, [plan.parts[key].label for key in own_keys])

@@ -15,17 +15,21 @@ from pathlib import Path
 
 from appswitch.app import systemd
 from appswitch.app.command import become, run_command
-from appswitch.app.copy import discovery
+from appswitch.app.copy import data_folders, docker, host_ports, hosts, planning, switches
+from appswitch.app.copy.discovery import UserCopies
+from appswitch.app.copy.hosts import PartStart
+from appswitch.app.copy.locate import Copy, Locator
 from appswitch.app.file import procfile, releases
 from appswitch.app.file.document import EXTERNAL, ONCE
+from appswitch.app.options import of_identity
 from appswitch.app.parts import readiness, remote_parts
 from appswitch.app.parts.readiness import Observation
-from appswitch.app.plan import Part, Plan, identity_options
+from appswitch.app.plan import Part, Plan
 from appswitch.app.runner import dependencies, polling
 from appswitch.app.store.state import StateDir
 from appswitch.cli.autostart import own_command
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import docker, host_ports, hosts, switches
+from appswitch.cli.commands.app import arguments
+from appswitch.cli.commands.run import find_or_start_switch
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.control import client, paths
@@ -33,6 +37,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import storage
 from appswitch.model.options.host_ports import show as show_ports
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.text.number import whole
 
 _MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
@@ -48,29 +53,31 @@ def export(values: Values, args: list[str]) -> int:
         raise UsageError("the only format is systemd: appswitch app export systemd [--only PART...]")
     if values.flag("--only") and not args[1:]:
         raise UsageError("--only needs the parts that run on this host")
-    plan, settings = app_copy.load_for_units(values), _unit_settings(values)
+    copy = Locator(arguments.parse(values)).copy_for_units()
+    plan, settings = planning.load(copy), _unit_settings(values, copy)
     if plan.sandbox:
         raise SwitchError(
             f"{plan.name} runs in a sandbox, which is stored for you alone, so units could lose it: use `appswitch app "
             "up`, or end the sandbox with `appswitch app up --no-sandbox`"
         )
-    if docker.is_wanted(values, plan):
+    if docker.is_wanted(copy, plan):
         raise SwitchError(
             f"{plan.name} has its own Docker, which only a runner serves, so units would use other containers: use "
             "`appswitch app up`, or end that with `appswitch app up --no-docker`"
         )
-    if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
+    if settings.user is not None and (ports := host_ports.chosen(copy)):  # that user cannot read our file
         settings = settings._replace(host_ports=show_ports(ports))
     keys = plan.with_host_steps(plan.select(args[1:], with_needs=not values.flag("--only")))
-    units = systemd.units(plan, keys, settings)
-    run_dir = switches.run_dirs(values)[0]
-    taken = _check_other_hosts(values, run_dir, plan, keys, settings.user)
+    units, target = systemd.units(plan, keys, settings), f"{plan.name}.target"
+    data_folders.check_for_units(plan, keys)
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     folder = Path(values.one("--to") or ("/etc/systemd/system" if settings.is_system else f"{config}/systemd/user"))
     if too_long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
         raise SwitchError(f"the unit name {too_long} is too long: shorten the names of the application and its parts")
     try:
         previous = _earlier_export(plan, folder)
+        exported = [key for key in keys if systemd.units(plan, [key], settings).keys() - {target} <= previous]
+        taken = _check_other_hosts(copy, plan, PartStart(keys, exported, copy.choices.force), settings.user)
         unit_dirs = [folder, *(Path(vendor, "system" if settings.is_system else "user") for vendor in _VENDOR_FOLDERS)]
         for path in (unit_dir / name for name in units for unit_dir in unit_dirs):
             if os.path.lexists(path) and _exported_from(path, plan.name) is None:
@@ -81,25 +88,28 @@ def export(values: Values, args: list[str]) -> int:
             (folder / name).unlink()
     except OSError as error:
         raise SwitchError(f"cannot write to {folder} ({error.strerror}): choose another folder with --to") from None
-    hosts.take_singletons(run_dir, taken)
+    hosts.take_singletons(copy.copies.run_dirs[0], taken)
     for name in units:
         print_status(str(folder / name))
     for name in sorted(previous - units.keys()):
         print_stderr(f"removed {folder / name}")
     # The stop comes first, while systemd still knows the units that were removed.
-    steps = [*([f"stop {plan.name}.target"] if previous else []), "daemon-reload", f"enable --now {plan.name}.target"]
+    steps = [*([f"stop {target}"] if previous else []), "daemon-reload", f"enable --now {target}"]
     systemctl = "systemctl" if settings.is_system else "systemctl --user"
     return print_stderr(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`")
 
 
-def _check_other_hosts(values: Values, run_dir: RunDir, plan: Plan, keys: list[str], user: str | None) -> list[str]:
+def _check_other_hosts(copy: Copy, plan: Plan, start: PartStart, user: str | None) -> list[str]:
     """Like `hosts.check_parts`, but accept all parts if no switch answers. Each unit checks again when it starts."""
+    run_dir = copy.copies.run_dirs[0]
     try:
         cluster = remote_parts.find(run_dir, plan)
     except SwitchError:
         return []
-    is_moving = values.flag(hosts.FORCE.name) and bool(cluster.remembered.singletons)
-    return hosts.check_parts(values, run_dir, plan, keys, cluster, _uid_of(user) if user and is_moving else None)
+    is_moving = start.force and bool(cluster.remembered.singletons)
+    own = hosts.part_set(copy.copies, StateDir(run_dir, plan.name, copy.copies.homes[0])).read() or ()
+    start = start._replace(remembered={*start.remembered, *own}, user=_uid_of(user) if user and is_moving else None)
+    return hosts.check_parts(run_dir, plan, start, cluster)
 
 
 def _uid_of(user: str) -> int:
@@ -108,7 +118,7 @@ def _uid_of(user: str) -> int:
         return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
     except KeyError:
         raise SwitchError(
-            f"this host has no user {user}, so the units could not start the singletons that {hosts.FORCE.name} "
+            f"this host has no user {user}, so the units could not start the singletons that --force "
             "takes: create that user first"
         ) from None
 
@@ -125,13 +135,13 @@ def _earlier_export(plan: Plan, folder: Path) -> set[str]:
     return set(files)
 
 
-def _unit_settings(values: Values) -> systemd.UnitSettings:
+def _unit_settings(values: Values, copy: Copy) -> systemd.UnitSettings:
     """Describe where the units will run: as system or user units, under which switch, and as which user."""
     user, uid = values.one("--user"), os.geteuid()
     if user is not None and not re.fullmatch(r"\w[\w.-]{0,254}", user, re.ASCII):
         raise UsageError(f"--user takes a user's name or number, not {user[:80]!r}")
-    is_system, run_dir = uid == 0 or user is not None, switches.run_dirs(values)[0]
-    is_named = paths.explicit_run_dir(values.one("--run-dir"), os.environ) is not None
+    is_system, run_dir = uid == 0 or user is not None, copy.copies.run_dirs[0]
+    is_named = copy.copies.is_switch_named
     if is_system and (run_dir.path == paths.SYSTEM_RUN_DIR or not is_named):
         switch, switch_has_unit = ["--switch", "system"], True
     elif run_dir == paths.user_run_dir(os.environ, uid):
@@ -145,7 +155,7 @@ def _unit_settings(values: Values) -> systemd.UnitSettings:
         with suppress(KeyError):
             group = grp.getgrnam(_GROUP).gr_name
     search_path = os.environ.get("PATH", os.defpath)
-    chosen = app_copy.chosen_env_files(values)
+    chosen = copy.choices.env_files
     env_files = [] if chosen is None else list(map(str, chosen)) or ["none"]
     return systemd.UnitSettings(command, switch, search_path, is_system, switch_has_unit, user, group, env_files)
 
@@ -162,7 +172,8 @@ def exec_part(values: Values, args: list[str]) -> int:
 
     With --marker, wait for the part itself, then run an idle program whose presence announces that the part is ready.
     """
-    plan = app_copy.load_running(values)
+    copy = Locator(arguments.parse(values)).copy_in_use()
+    plan = planning.load(copy)
     keys = plan.select(args[:1])
     if len(keys) != 1:
         raise UsageError(f"{args[0]} is not a single program: name one of {', '.join(plan.select([]))}")
@@ -171,26 +182,29 @@ def exec_part(values: Values, args: list[str]) -> int:
         raise UsageError("--instance takes a number from 1")
     switches.check_not_nested()
     _wait_for_system_switch(values)
-    own = [(copy, record) for copy, record in app_copy.live_copies(values) if record.digest == plan.digest]
-    plan = docker.of_running(values, plan, own[0][0] if own else None, is_strict=True)
-    run_dir = switches.ensure(values, plan, own)
+    copy.copies.refresh()
+    own = [run for run in copy.copies.live_runs() if run.digest == plan.digest]
+    plan = docker.of_running(copy, plan, own[0].state if own else None, is_strict=True)
+    run_dir = switches.ensure(copy.copies, plan, find_or_start_switch, own)
     host = readiness.observe(run_dir, plan.digest).host_name
     if values.flag("--marker"):
         if part.marker is None:
             raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
         if part.kind != ONCE:
             _wait_for_parts(run_dir, plan, lambda observed: [] if readiness.is_ready_here(part, observed) else [part])
-        options = identity_options(part.marker, plan.digest)
+        options = of_identity(part.marker, plan.digest)
         command = ["sleep", "2147483647"]  # forever
     else:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
-        hosts.check_parts(values, run_dir, plan, keys, remote_parts.find(run_dir, plan, ask_hosts=part.is_singleton))
-        open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
-        options = [*part.instance_arguments(number, host), *open_options]
+        cluster = remote_parts.find(run_dir, plan, ask_hosts=part.is_singleton)
+        hosts.check_parts(run_dir, plan, PartStart(keys, remembered=keys), cluster)  # its unit has put it here
+        options = part.instance_options(number, host)
+        if part.opens_any:
+            options = options.adding(ProgramSpec.open, str(procfile.expected_port(part.command, part.env["PORT"])))
         command = args[1:] or part.command
-    copy = own[0][0] if own else StateDir(run_dir, plan.name, paths.user_state(os.environ))
-    launch = plan.launch(options, part.folder, app_copy.environment_in(plan, copy), plan.variables(part, number, host))
-    app_copy.create_folders(plan, keys)
+    state = own[0].state if own else StateDir(run_dir, plan.name, paths.user_state(os.environ))
+    launch = plan.launch(options, part.folder, planning.environment_in(plan, state), plan.variables(part, number, host))
+    planning.create_folders(plan, keys)
     os.chdir(launch.folder)
     become(run_command(run_dir, launch.options, command), launch.env)
 
@@ -205,8 +219,8 @@ def _wait_for_system_switch(values: Values) -> None:
 
 def _unmet_needs(run_dir: RunDir, plan: Plan, part: Part, observed: Observation) -> list[Part]:
     """Return the dependencies of `part` that are not ready yet."""
-    copies = discovery.copies(os.environ, [run_dir], other_defaults=False)
-    rows = next((record.parts for copy, record in copies if record.digest == plan.digest and copy.has_runner()), ())
+    runs = UserCopies(run_dir.path).runs
+    rows = next((run.status.parts for run in runs if run.digest == plan.digest and run.state.has_runner()), ())
     return [
         need
         for need in (plan.parts[key] for key in part.needs)

@@ -12,15 +12,15 @@ from functools import partial
 from itertools import islice
 
 from appswitch.app import logs
-from appswitch.app.copy import discovery
+from appswitch.app.copy import hosts, planning
+from appswitch.app.copy.discovery import Run
+from appswitch.app.copy.locate import Locator
 from appswitch.app.file.document import EXTERNAL
 from appswitch.app.output import Printer, has_color
 from appswitch.app.parts import listing
 from appswitch.app.runner import warnings
 from appswitch.app.session import Session
-from appswitch.app.store.state import CopyRecord, StateDir
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import hosts, stop
+from appswitch.cli.commands.app import arguments, stop
 from appswitch.cli.commands.app.focus import warn_of_taken_ports
 from appswitch.cli.commands.app.tables import parts_table
 from appswitch.cli.main import print_result, print_stderr, warn
@@ -36,18 +36,17 @@ _LINES_PER_WRITE = 500
 
 def ps(values: Values, _: list[str]) -> int:
     """List the parts of the selected copy, or with --all of every running copy."""
-    columns = COLUMNS
+    columns, locator = COLUMNS, Locator(arguments.parse(values))
     if values.flag("--all"):
-        copies = app_copy.live_copies(values)
+        runs = locator.copies.live_runs()
         columns = ["app", *columns[:-1], "folder"]
     else:
-        copies = [app_copy.find(values)]
-    rows = [row for copy, record in copies for row in _with_other_hosts(values, copy, _rows(copy, record))]
+        runs = [locator.run()]
+    rows = [row for run in runs for row in _with_other_hosts(values, locator, run, _rows(run))]
     if not rows and values.one("--output") != "json":
         if values.flag("--all"):
             return print_stderr("no application is running")
-        [(_copy, record)] = copies
-        return print_stderr(app_copy.not_running_message(values, record))
+        return print_stderr(locator.copies.not_running_message(runs[0].name))
     if gone := dict.fromkeys(row["app"] for row in rows if row["folder_gone"]):
         warn(
             f"the folder of {', '.join(gone)} was removed or moved: `appswitch app prune` stops such copies, and "
@@ -77,9 +76,9 @@ def wants_other_hosts(values: Values) -> bool:
     return values.flag("--all-hosts") or not (values.one("--output") == "json" or values.flag("--all"))
 
 
-def _with_other_hosts(values: Values, copy: StateDir, rows: list[Row]) -> list[Row]:
+def _with_other_hosts(values: Values, locator: Locator, run: Run, rows: list[Row]) -> list[Row]:
     """Add the rows of a copy's parts that do not run here, if they are wanted, and warn of conflicts between hosts."""
-    if (found := hosts.find_parts(values, copy, ask_hosts=wants_other_hosts(values))) is None:
+    if (found := hosts.find_parts(locator, run, ask_hosts=wants_other_hosts(values))) is None:
         return [row | {"host": None} for row in rows] if values.flag("--all-hosts") else rows
     plan, cluster = found
     for part in listing.duplicate_singletons(plan, cluster):
@@ -93,8 +92,7 @@ def _with_other_hosts(values: Values, copy: StateDir, rows: list[Row]) -> list[R
             f"{' and '.join(f'{label} on {host}' for label, host in holders)} each hold port {port}, so they share "
             "its connections: restart one, change a port, or set exclusive-ports = false if they are meant to share it"
         )
-    record = copy.read()
-    is_spread = cluster.was_seen or (record is not None and record.distributed)
+    is_spread = cluster.was_seen or run.status.distributed
     if values.flag("--all-hosts") or (is_spread and wants_other_hosts(values)):
         return listing.with_other_hosts(rows, plan, cluster)
     return rows
@@ -122,26 +120,27 @@ def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
     return print_result(parts_table(rows, columns, terminal_width(), color=has_color(1)))
 
 
-def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
+def _rows(run: Run) -> list[Row]:
     """Return a row for each instance of a copy's parts, with its ports if the switch answers."""
-    record = app_copy.current_record(copy, saved)
-    if observed := listing.observe(copy.run_dir, record):
-        warn_of_taken_ports(record.name, observed)
-    is_gone = app_copy.is_live(copy, record) and discovery.is_folder_gone(record, discovery.origin_of(copy, record))
-    rows = listing.rows(record, observed, has_runner=copy.has_runner(), is_folder_gone=is_gone)
-    return rows + listing.container_rows(copy, record, observed, is_folder_gone=is_gone)
+    current = run.current_status()
+    if observed := listing.observe(run.run_dir, current):
+        warn_of_taken_ports(run.name, observed)
+    is_gone = run.is_live() and run.is_folder_gone()
+    rows = listing.rows(current, observed, has_runner=run.state.has_runner(), is_folder_gone=is_gone)
+    return rows + listing.container_rows(run.state, current, observed, is_folder_gone=is_gone)
 
 
 def show_logs(values: Values, args: list[str]) -> int:
     """Print the stored logs of the named parts or of all. With --follow, continue with new lines from the runner."""
     tail = tail_option(values)
-    copy, record = app_copy.find(values)
-    record = app_copy.current_record(copy, record)
-    keys = stop.select_parts(values, record, args)
-    printer = Printer((row.name for row in record.parts if row.key in keys), 1)
-    hosts.name_hosts(hosts.find_parts(values, copy), keys, "logs")
-    if not record.parts:
-        return print_stderr(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
+    locator = Locator(arguments.parse(values))
+    run = locator.run()
+    copy, current = run.state, run.current_status()
+    keys = stop.select_parts(locator, current, args)
+    printer = Printer((row.name for row in current.parts if row.key in keys), 1)
+    hosts.name_hosts(hosts.find_parts(locator, run), keys, "logs")
+    if not current.parts:
+        return print_stderr(f"{current.name} has no logs: `appswitch app up` has not started it", 1)
 
     def stored(until: float) -> Iterator[logs.LogLine]:
         return logs.read(copy.logs, keys, tail, until)
@@ -191,7 +190,7 @@ def print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
 
 
 def check(values: Values, _: list[str]) -> int:
-    plan = app_copy.load(values)
+    plan = planning.load(Locator(arguments.parse(values)).default_copy())
     for warning in warnings.shared_hostnames(plan.parts.values(), {}):
         warn(warning)
     rows = [

@@ -6,7 +6,8 @@ which one gets it.
 When the focus moves, `focus.py` ranks the copies (`model/apps/focus.py`) and writes that to the table. `focus_ports.py`
 moves exposed and forwarded ports between programs, and `stale_connections.py` makes browsers reconnect.
 
-`program_ports.py` forwards the ports of a single program in the same way, for `run --forward`.
+The same update then lets `program_ports.py` give the remaining ports to the programs of `run --forward`. Both open and
+close them with `held_ports.py`.
 
 `app_query.py` tells a runner who listens, and `open_request.py` opens a port for a program that already runs.
 """

@@ -9,7 +9,6 @@ from appswitch.features.apps.supervisor import app_query, runner_request
 from appswitch.features.apps.supervisor.focus import Focus
 from appswitch.features.apps.supervisor.open_request import OpenRequests
 from appswitch.features.apps.supervisor.part_hosts import PartHosts
-from appswitch.features.apps.supervisor.program_ports import ProgramPorts
 from appswitch.features.sandbox.supervisor.extension import Sandboxes
 from appswitch.model.options.exposure import Exposure
 from appswitch.switch.registry import ProgramEntry
@@ -26,9 +25,8 @@ class Applications(SupervisorExtension):
     provides = ProgramFeature.OPENED_PORTS
 
     def __init__(self, context: SupervisorContext, programs: ProgramControl, sandboxes: Sandboxes) -> None:
-        self._program_ports = ProgramPorts(context, programs.save)
         self._part_hosts = PartHosts(context)
-        self._focus = Focus(context, programs.save, self._program_ports.update)
+        self._focus = Focus(context, programs.save)
         sandboxes.on(requests.ConnectToRunner, partial(runner_request.handle, context))
         self._open_requests = OpenRequests(context, programs.save, programs.remove, self._focus)
 
@@ -49,7 +47,6 @@ class Applications(SupervisorExtension):
     def start(self, *, is_takeover: bool) -> None:
         self._focus.open()
         self._part_hosts.open()
-        self._program_ports.update()
 
     def admit(self, entry: ProgramEntry, client_uid: int) -> list[str]:
         return self._focus.check_url(entry) if entry.options.open else []
@@ -60,13 +57,12 @@ class Applications(SupervisorExtension):
     def on_programs_changed(self, entries: list[ProgramEntry]) -> None:
         self._focus.on_change(entries)
         self._part_hosts.on_programs_changed(entries)
-        if any(entry.options.forward for entry in entries):
-            self._program_ports.update()
 
     def on_message(self, child: Child, message: Message) -> None:
         if isinstance(message, messages.Synchronized):
             self._focus.barrier.on_answer(child, message.request)
         elif isinstance(message, messages.Listening):
-            self._program_ports.on_listening(child, message)
+            self._focus.update()
+            self._focus.program_ports.on_listening(child, message)
         elif isinstance(message, messages.PageUsesLocalhost):
             self._focus.on_page_request(message)

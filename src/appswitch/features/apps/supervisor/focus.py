@@ -1,4 +1,4 @@
-"""Keeps the focus (`model/apps/focus.py`) up to date, and serves `appswitch app focus`.
+"""Keeps the focus (`model/apps/focus.py`) and the ports of `run --forward` up to date, and serves `app focus`.
 
 A *copy* is one running application. It lives for as long as one of its programs or its *runner* does, which is the
 process that starts and restarts them. The state is in the service table, where workers read it and the next supervisor
@@ -18,6 +18,8 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import InheritRank, ReportCheckouts, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
 from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
+from appswitch.features.apps.supervisor.held_ports import HeldPorts
+from appswitch.features.apps.supervisor.program_ports import ProgramPorts
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
@@ -46,14 +48,13 @@ _MAX_CHECKOUTS_LENGTH, _MAX_WAITING_REPORTS = 1 << 17, 256
 
 
 class Focus:
-    """`save` stores a program's entry for the next supervisor. `on_moved` is called after the focus has changed."""
+    """`save` stores a program's entry for the next supervisor."""
 
-    def __init__(
-        self, context: SupervisorContext, save: Callable[[ProgramEntry], None], on_moved: Callable[[], None]
-    ) -> None:
-        self._on_moved = on_moved
+    def __init__(self, context: SupervisorContext, save: Callable[[ProgramEntry], None]) -> None:
         self._context, self._loop = context, context.loop
-        self._ports = FocusPorts(context, save)
+        held = HeldPorts(context, save)
+        self._ports = FocusPorts(held)
+        self.program_ports = ProgramPorts(context, held)
         self.barrier = WorkerBarrier(context)
         self._state = FocusState()
         self._stored = self._state.document()
@@ -64,7 +65,7 @@ class Focus:
         self._inherited = BoundedDict[CopyKey, Rank](MAX_REMEMBERED)
         #: The application and the checkouts of copies that have no program yet.
         self._checkouts = BoundedDict[CopyKey, tuple[str, list[str]]](_MAX_WAITING_REPORTS)
-        #: Reports new listeners, while a copy forwards its ports.
+        #: Reports new listeners, while a copy or a program forwards its ports.
         self._watcher: changes.Watcher | None = None
         #: The number of changes that have not taken effect yet, and how many of them still block their ports.
         self._unfinished = self._closing = 0
@@ -144,7 +145,7 @@ class Focus:
 
     def on_change(self, entries: list[ProgramEntry]) -> None:
         """Handle the start or exit of programs."""
-        if any(entry.copy or entry.declared_ports for entry in entries):
+        if any(entry.copy or entry.declared_ports or entry.options.forward for entry in entries):
             self.update()
 
     def on_page_request(self, message: messages.PageUsesLocalhost) -> None:
@@ -168,7 +169,6 @@ class Focus:
 
     def update(self) -> None:
         """Rank the running copies, move ports to where they belong, and write the result to the table."""
-        stored = self._stored
         try:
             with closing(Table(self._context.run_dir.table)) as table:
                 self._update(table)
@@ -177,15 +177,13 @@ class Focus:
             self._timer.start(_RETRY_DELAY)
             reason = f"the switch cannot record the focus ({error.strerror}): free space in {self._context.run_dir}"
             self._answer({"ok": False, "error": reason})
-        if self._stored is not stored:
-            self._on_moved()
         if not self._unfinished:
             self._answer({"ok": True})
 
     def _update(self, table: Table) -> None:
         state, members = self._state, self._update_copies()
         self._update_urls(table)
-        self._watch_listeners(any(copy.forwards for copy in state.copies))
+        self._watch_listeners(any(copy.forwards for copy in state.copies) or bool(self.program_ports.programs()))
         forwarding = (copy.key for copy in state.copies if copy.forwards)
         wanted = {key: focus_ports.listening(table, members.get(key, [])) for key in forwarding}
         if fds := self._ports.revoke(state, members, wanted):
@@ -198,6 +196,8 @@ class Focus:
             table.set_focus(document)
             before, self._stored = FocusState.from_document(self._stored), document
             self._close_stale_connections(before, members)
+        if not self.program_ports.update(table, state):
+            self._timer.start(0)
 
     def _update_copies(self) -> Members:
         """Add new copies and drop those that have ended. Return the programs of each."""

@@ -1,26 +1,19 @@
 """Moves ports of the host between the programs of *copies* (running applications), as the focus demands.
 
 A port of `--expose` goes to the highest copy that wants it. A *forwarded* port is a socket like those of `--open`,
-which a program holds for as long as it listens on that port and its copy forwards. Both are among the program's
-`places`, so they survive restarts and upgrades with it.
+which a program holds for as long as it listens on that port and its copy forwards.
 """
 
-import logging
-from collections.abc import Callable
 from dataclasses import dataclass
 
-from appswitch.channel import messages
-from appswitch.model.apps.focus import MAX_PORTS_PER_PROGRAM, CopyKey, FocusState, RankedCopy
+from appswitch.features.apps.supervisor.held_ports import HeldPorts
+from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.opening import Opening
-from appswitch.model.identity import Refusal
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import TCP
 from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.table.store import Table
-
-log = logging.getLogger("appswitch.supervisor")
 
 #: The programs of each copy.
 Members = dict[CopyKey, list[ProgramEntry]]
@@ -50,10 +43,9 @@ def listening(table: Table, entries: list[ProgramEntry]) -> Listening:
 
 @dataclass(eq=False, repr=False)
 class FocusPorts:
-    """`save` stores a program's entry for the next supervisor."""
+    """Decides for the programs of copies, and records in each copy what it has got."""
 
-    _context: SupervisorContext
-    _save: Callable[[ProgramEntry], None]
+    _held: HeldPorts
 
     def revoke(self, state: FocusState, members: Members, wanted: dict[CopyKey, Listening]) -> list[int]:
         """Take ports from the programs that may no longer have them. Return their sockets, for the caller to close."""
@@ -66,10 +58,7 @@ class FocusPorts:
                 for places in (item.places() for item in entry.options.expose):
                     if any(uid == copy.uid and demand.overlaps(place) for uid, demand in demands for place in places):
                         lost += [place for place in places if place in entry.places]
-                if lost:
-                    self._send(entry, messages.ClosePorts(entry.number, lost))
-                    fds += published_ports.release_some(entry, lost, self._context.registry.entries.values())
-                    self._save(entry)
+                fds += self._held.release(entry, lost)
             for item in (item for entry in entries for item in entry.options.expose):
                 if state.rival(copy.key, item.places()) is None:
                     demands += [(copy.uid, place) for place in item.places()]
@@ -108,21 +97,9 @@ class FocusPorts:
 
     def _add(self, copy: RankedCopy, entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
         """Bind one port for a program, and pass it to its worker. If that is impossible, record why."""
-        port, held_count = places[0].host_port, len(entry.places)
-        if held_count + len(places) > 2 * MAX_PORTS_PER_PROGRAM:
-            copy.taken[port] = f"a part can have at most {MAX_PORTS_PER_PROGRAM} ports of the host"
-            return False
-        entries = self._context.registry.entries.values()
-        try:
-            published_ports.add(entry, places, entries, entry.identity.uid)
-        except Refusal as refusal:
-            copy.taken[port] = published_ports.why_unavailable(entry, places, entries)
-            log.debug("%s does not get port %d: %s", entry.identity.label, port, refusal)
+        port = places[0].host_port
+        if (reason := self._held.add(entry, places, names_holder=True)) is not None:
+            copy.taken[port] = reason
             return False
         copy.taken.pop(port, None)
-        self._save(entry)
-        self._send(entry, messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:]))
         return True
-
-    def _send(self, entry: ProgramEntry, message: messages.OpenPorts | messages.ClosePorts) -> None:
-        self._context.children.send(self._context.roles.workers[entry.worker], message, entry.number)

@@ -86,12 +86,14 @@ _SAVED = "opened"
 _Stage = dict[OpenedClient, None]
 
 
-def _names_url(data: bytes) -> bool:
-    """Return whether a client's data so far shows that it does not mean plain `localhost`."""
-    with suppress(BadRequest):
-        host = opening_tls.host_of(data) if opening_tls.begins_hello(data) else host_of(data)
-        return bool(host) and not opening_http.is_plain(host or "")
-    return False
+def _host_in(client: OpenedClient, data: bytes) -> str | BadRequest | None:
+    """Return the host that a client's HTTP/1 or TLS names, or None if it may still do so, or why it never will."""
+    if not data or client.is_http2:
+        return None
+    try:
+        return opening_tls.host_of(data) if client.is_tls else host_of(data)
+    except BadRequest as error:
+        return error.with_traceback(None)
 
 
 class OpenedPorts(WorkerExtension):
@@ -243,7 +245,11 @@ class OpenedPorts(WorkerExtension):
         """Route or refuse a client by the data so far. Returns False if more is needed."""
         if (data := unread(client.sock)) is None:
             return False
-        if self._awaits_folder(client, data, events):
+        if data:
+            client.note_protocol(data)
+        host = _host_in(client, data)
+        names_url = isinstance(host, str) and bool(host) and not opening_http.is_plain(host)
+        if not names_url and self._awaits_folder(client, events):
             return False
         if not data:
             if events & HANGUP == select.EPOLLRDHUP and not client.is_web and self._destinations.default(client):
@@ -251,16 +257,13 @@ class OpenedPorts(WorkerExtension):
             else:
                 self._close(client)
             return True
-        client.note_protocol(data)
         if client.is_http2:
             return self._on_http2(client, data, events)
-        try:
-            host = opening_tls.host_of(data) if client.is_tls else host_of(data)
-        except BadRequest as error:
-            if isinstance(error, NoHost) and self._destinations.default(client):
+        if isinstance(host, BadRequest):
+            if isinstance(host, NoHost) and self._destinations.default(client):
                 self._on_other_protocol(client)
             else:
-                self._refuse(client, HttpError(error.status, str(error)))
+                self._refuse(client, HttpError(host.status, str(host)))
             return True
         if host is not None:
             client.host = host
@@ -324,9 +327,9 @@ class OpenedPorts(WorkerExtension):
 
     # the client's folder ----------------------------------------------------------------------------
 
-    def _awaits_folder(self, client: OpenedClient, data: bytes, events: int) -> bool:
+    def _awaits_folder(self, client: OpenedClient, events: int) -> bool:
         """Look for a client's folder if that matters. Return True if it is not known yet, and peek again once it is."""
-        if client.folder is not None or not (checkouts := self._destinations.checkouts(client)) or _names_url(data):
+        if client.folder is not None or not (checkouts := self._destinations.checkouts(client)):
             return False
         inode = partial(self._client_users.inode, *client.endpoints)
         client.folder = self._folders.find(client, inode, checkouts, partial(self._on_folder, client, events))
@@ -354,7 +357,7 @@ class OpenedPorts(WorkerExtension):
     def _on_pause(self, client: OpenedClient, *, is_long: bool = False) -> None:
         """Handle a client that has sent nothing for a while, or only something that might still become a request."""
         has_data = bool(unread(client.sock))
-        if self._peek(client, events=0) or client.is_web or self._awaits_folder(client, b"", events=0):
+        if self._peek(client, events=0) or client.is_web or self._awaits_folder(client, events=0):
             return
         if client.is_http2:
             self._prompt(client)

@@ -1,7 +1,7 @@
 """What the worker knows about a client of an opened or forwarded port, until it has delivered or refused it."""
 
 import _socket
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls
@@ -12,6 +12,8 @@ from appswitch.model.service import Service
 from appswitch.peer.client_users import Endpoint
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import INGRESS
+
+_NO_HEAD = RequestHead()
 
 
 class StandIn(NamedTuple):
@@ -30,7 +32,7 @@ class OpenedClient:
     host_address: bytes
     host_port: int
     host: str = ""  # stays empty unless HTTP/1 or TLS names one, or HTTP/2 names a URL's
-    head: RequestHead = field(default_factory=RequestHead)  # read only for an HTTP/1 request to plain `localhost`
+    head: RequestHead = _NO_HEAD  # read only for an HTTP/1 request to plain `localhost`
     is_web: bool = False  # it speaks HTTP/1 or TLS, so it may be a browser
     is_tls: bool = False
     is_http2: bool = False  # without TLS

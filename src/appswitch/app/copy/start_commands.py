@@ -9,22 +9,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from appswitch.app import status
+from appswitch.app.copy import planning
+from appswitch.app.copy.locate import Locator
 from appswitch.app.file import git_layout, loader, releases, start_command
 from appswitch.app.file.reading import display_path
 from appswitch.app.plan import Plan
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app.remembered_commands import RememberedCommands
-from appswitch.cli.commands.app.request import StartRequest
-from appswitch.cli.commands.app.sandbox import opener_for
-from appswitch.cli.main import print_stderr
-from appswitch.cli.parsing.options import Option, UsageError, Values
+from appswitch.app.sandbox.confiner import opener_for
 from appswitch.control.errors import SwitchError
+from appswitch.text.diagnostics import print_stderr
 from appswitch.text.similar import similar_names
-
-FORGET = Option("--forget-command", "", "forget the command that was given after --, and use the folder's file")
-#: These options lose no effect if nothing starts.
-_OPTIONS_OF_FORGETTING = (FORGET.name, "--detach", "--file", "--as", "--run-dir", "--switch")
 
 
 class UpTarget(NamedTuple):
@@ -36,20 +29,23 @@ class UpTarget(NamedTuple):
     unknown_part: str = ""  # says why its words are not parts of the folder's file, if that has one
 
 
-def interpret(values: Values, args: list[str]) -> UpTarget:
-    """Decide whether the arguments are parts, and of which application. Raises SwitchError or UsageError."""
+def interpret(locator: Locator, args: list[str], *, follow_dashes: bool) -> UpTarget:
+    """Decide whether the arguments are parts, and of which application. Raises SwitchError.
+
+    They can be a command only if all of them `follow_dashes`.
+    """
     if not args:
         return UpTarget([])
-    folder = app_copy.command_folder(values)
-    file = app_copy.written_file(values)
+    folder = locator.command_folder()
+    file = locator.written_file()
     if folder is None:  # --file names a file
         return UpTarget(args)
-    is_command = values.words_after_dashes == len(args) and not values.flag("--only")
-    current = app_copy.find_file(values, is_up=True)
+    is_command = follow_dashes and not locator.choices.only
+    current = locator.find_file(is_up=True)
     has_command = current is not None and start_command.is_command(current)
     if not is_command and not has_command:
         return UpTarget(args)
-    problem = _unknown_part(values, file, args) if file else ""
+    problem = _unknown_part(locator, file, args) if file else ""
     if file and not problem:
         return UpTarget(args, file if has_command else None)
     if not is_command or (has_command and args == [start_command.PART]):
@@ -59,17 +55,15 @@ def interpret(values: Values, args: list[str]) -> UpTarget:
             f"a folder with {file.name} takes no command after --: make that a part of the file, or run it with "
             f"`appswitch app run` (if you meant a part: {problem})"
         )
-    if values.flag(FORGET.name):
-        raise UsageError(f"{FORGET.name} contradicts the command after --: leave one out")
     return UpTarget([], start_command.file_in(folder), args, problem)
 
 
-def _unknown_part(values: Values, file: Path, words: Sequence[str]) -> str:
+def _unknown_part(locator: Locator, file: Path, words: Sequence[str]) -> str:
     """Say why the words do not all name parts of a file, or return "". Raises SwitchError if they are meant to."""
-    opener = opener_for(values, file)
+    opener = opener_for(locator.copies, file)
     try:
         options = loader.LoadOptions(env_files=[], opener=opener)
-        plan = loader.load(file, app_copy.chosen_name(values), app_copy.environment(), options)
+        plan = loader.load(file, locator.choices.name, planning.environment(), options)
     except SwitchError as error:
         return str(error)
     try:
@@ -89,7 +83,7 @@ def check_program(target: UpTarget, plan: Plan) -> None:
     part = plan.parts[start_command.PART]
     if (program := start_command.program_of(part.command)) is None:
         return
-    search_path = part.env.get("PATH", app_copy.environment().get("PATH", os.defpath))
+    search_path = part.env.get("PATH", planning.environment().get("PATH", os.defpath))
     folders = [part.folder] if "/" in program else [os.path.join(part.folder, each) for each in search_path.split(":")]
     if any(shutil.which(os.path.join(folder, program)) for folder in folders):
         return
@@ -102,13 +96,9 @@ def check_program(target: UpTarget, plan: Plan) -> None:
     raise SwitchError(problem)
 
 
-def forget(values: Values) -> bool:
+def forget(locator: Locator) -> bool:
     """Carry out --forget-command, and return whether a file remains for `up` to start. Raises SwitchError."""
-    commands = RememberedCommands(values)
-    file = app_copy.written_file(values)
-    if file is None and (unused := [each for each in values.given() if each not in _OPTIONS_OF_FORGETTING]):
-        raise UsageError(f"without an app.toml or Procfile, {FORGET.name} starts nothing: leave {unused[0]} out")
-    folders = app_copy.search_folders(values)
+    commands, file, folders = locator.commands, locator.written_file(), locator.search_folders()
     nearest = next((each for each in folders if commands.has(each) or (file and file.parent == each)), None)
     if nearest is not None and commands.has(nearest):
         commands.write(nearest, ())
@@ -120,13 +110,13 @@ def forget(values: Values) -> bool:
     return file is not None
 
 
-def announce(values: Values, target: UpTarget, plan: Plan) -> None:
+def announce(locator: Locator, target: UpTarget, plan: Plan) -> None:
     """Say which command runs in place of which file, or that a file runs although a command is remembered."""
     folder = releases.real(Path(plan.file).parent)
-    commands = RememberedCommands(values)
+    commands = locator.commands
     if not plan.command:
-        if commands.has(folder) and not values.flag("--file"):
-            print_stderr(f"using {display_path(Path(plan.file))}, not the remembered command (see {FORGET.name})")
+        if commands.has(folder) and locator.choices.path is None:
+            print_stderr(f"using {display_path(Path(plan.file))}, not the remembered command (see --forget-command)")
         return
     text = f"{plan.name} runs `{start_command.show(plan.command)}`"
     if (place := display_path(folder)) != ".":
@@ -135,30 +125,11 @@ def announce(values: Values, target: UpTarget, plan: Plan) -> None:
         text += f" instead of {display_path(file)}"
     scope = "this folder" if plan.sandbox or git_layout.repository(folder) == folder else "all worktrees"
     if target.command:
-        text += f" (once it has started, it is remembered for {scope} until `{FORGET.name}`)"
+        text += f" (once it has started, it is remembered for {scope} until `--forget-command`)"
     elif commands.has(folder):
-        text += f" (remembered for {scope} until `{FORGET.name}`)"
+        text += f" (remembered for {scope} until `--forget-command`)"
     else:
         text += " (not remembered, so give it again after `app down`)"
     print_stderr(text)
     if not target.command and commands.is_translated(folder):
         print_stderr(f"the command's paths into another checkout now lead into {git_layout.root_of(folder)}")
-
-
-def on_started(values: Values, request: StartRequest) -> None:
-    """Remember a newly given command, unless it has exited at once, as a test or a mistake does. Raises SwitchError."""
-    if exited := [row for row in request.session.rows if row.state == status.EXITED]:
-        request.errors.print_last_lines(exited[0], "the command has exited, so it is not remembered")
-    else:
-        _remember(values, request.plan)
-
-
-def _remember(values: Values, plan: Plan) -> None:
-    """Remember the plan's command for its folder. Raises SwitchError."""
-    RememberedCommands(values).write(Path(plan.file).parent, plan.command)
-
-
-def follow_move(values: Values, plan: Plan, former_repository: str) -> None:
-    """Remember the command of a repository that has moved under its new path. Raises SwitchError."""
-    if plan.command and former_repository and not RememberedCommands(values).has(Path(plan.file).parent):
-        _remember(values, plan)

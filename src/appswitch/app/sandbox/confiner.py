@@ -1,4 +1,4 @@
-"""The options of `appswitch app up` that put a folder's copies into a sandbox, and the loading of their plans.
+"""Applies the options of `appswitch app up` that put a folder's copies into a sandbox, and loads their plans.
 
 A confined program can rewrite the application's files, so every command that loads them goes through `Confiner`.
 """
@@ -8,44 +8,29 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 
 from appswitch.app import host_ports as plan_ports
+from appswitch.app.copy.choices import Choices, SandboxChoices
+from appswitch.app.copy.discovery import UserCopies
 from appswitch.app.file import loader, releases
-from appswitch.app.file.document import EXTERNAL, format_names
+from appswitch.app.file.document import format_names
 from appswitch.app.file.reading import Opener, display_path
 from appswitch.app.plan import Plan
 from appswitch.app.sandbox import files, lists, permissions
 from appswitch.app.sandbox.permissions import Permission
 from appswitch.app.sandbox.settings import SandboxSettings
-from appswitch.app.sandbox.store import Confinement, ConfinementStore
-from appswitch.cli.commands.app import host_ports, switches
-from appswitch.cli.main import print_stderr, warn
-from appswitch.cli.parsing.options import Option, UsageError, Values
+from appswitch.app.sandbox.store import Confinement
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.launch import allow_list_file
-from appswitch.model.options import allow_list, proxy
+from appswitch.model.options import proxy
 from appswitch.model.sandbox import environment
+from appswitch.text.command_line import UsageError
+from appswitch.text.diagnostics import print_stderr, warn
 
 _ON = "--sandbox"
 _OFF = "--no-sandbox"
 _ACCEPT = "--accept-changes"
 _PROXY = "--egress-proxy"
 _PASSWORD_FILE = "--egress-proxy-password-file"
-_SETTINGS = (
-    Option("--read", "PATH", "let the sandbox read this too, or none", many=True),
-    Option("--write", "PATH", "let the sandbox write this too, or none", many=True),
-    Option("--hide", "PATH", "keep this from the sandbox, or none", many=True),
-    Option("--pass-env", "NAME", "pass this variable of your shell into the sandbox, or none", many=True),
-    Option("--egress-allow", "DEST[:PORTS]", "let the sandbox reach this, or @FILE, or none", many=True),
-    Option("--egress-report", "no", "print each destination that the sandbox is denied", optional=True),
-    Option(_PROXY, "URL", "connect the sandbox to the outside through this HTTP proxy, or none"),
-    Option(_PASSWORD_FILE, "FILE", "read the password for the user in --egress-proxy from this file"),
-    Option(_ACCEPT, "", "accept edits of the application's files that widen the sandbox"),
-)
-OPTIONS = (
-    Option(_ON, "", "confine all parts and `app run` to this folder; remembered with its options"),
-    Option(_OFF, "", "end that confinement"),
-    *_SETTINGS,
-)
 
 
 class Confiner:
@@ -55,8 +40,9 @@ class Confiner:
     confinement.
     """
 
-    def __init__(self, values: Values, file: Path, start: Path, *, is_up: bool = False) -> None:
-        self._values = values
+    def __init__(self, copies: UserCopies, choices: Choices, file: Path, start: Path, *, is_up: bool = False) -> None:
+        self._choices = choices
+        self._given = choices.sandbox
         self._path = file
         self._file = loader.canonical(file)
         folder = self._file.parent
@@ -64,11 +50,11 @@ class Confiner:
         typed = (each for each in (start, *start.parents) if each != folder and releases.real(each) == folder)
         self._link = self._release_link or next(typed, None)
         self._is_up = is_up
-        self._store = ConfinementStore(switches.state_homes(values))
+        self._store = copies.confinements
         self._stored = self._find_stored(releases.real(start))
         self._wanted = self._updated() if is_up else self._stored
         self._added: list[Permission] = []
-        self._visible = _visible_files(values, self._wanted.sandbox) if self._wanted else None
+        self._visible = _visible_files(copies, self._wanted.sandbox) if self._wanted else None
 
     @property
     def is_new(self) -> bool:
@@ -84,12 +70,11 @@ class Confiner:
         return loader.default_name(self._path, self._opener())
 
     def load(self, name: str, shell: Mapping[str, str], options: loader.LoadOptions) -> Plan:
-        """Return the plan of the copy `name`, with its host ports and its sandbox."""
+        """Return the plan of the copy `name`, with its sandbox and the host ports of that."""
         options = options._replace(opener=self._opener(map(str, options.env_files or ())), real_file=self._file)
         wanted = self._wanted
         if wanted is None or self._visible is None:
-            plan = loader.load(self._path, name, shell, options._replace(on_include=self._check_include))
-            return host_ports.apply(self._values, plan)
+            return loader.load(self._path, name, shell, options._replace(on_include=self._check_include))
         if wanted.password_file:
             self._visible.check_secret(_PASSWORD_FILE, wanted.password_file)
         sandbox = wanted.sandbox
@@ -99,11 +84,11 @@ class Confiner:
             self._visible.check(part.folder, part.folder)
         given_lists = {value: self._read_allow_list(value) for value in wanted.egress_allow}
         self._check_permissions(wanted, plan, given_lists)
-        given_ports = host_ports.given(self._values)
+        given_ports = self._choices.host_ports
         plan = plan_ports.added(plan, wanted.host_ports if given_ports is None else given_ports)
         for entries in given_lists.values():
             plan = lists.extended(plan, entries)
-        plan = _with_options(plan, wanted.run_options)
+        plan = plan.with_all_options(lambda options: options + wanted.run_options)
         return plan._replace(sandbox=sandbox._replace(read=[*sandbox.read, *_writable_lists(wanted)]))
 
     def save(self, name: str) -> None:
@@ -130,7 +115,7 @@ class Confiner:
             if confined is None or confined == folder:
                 continue
             is_below = folder.is_relative_to(confined)
-            if is_below and self._values.flag(_ON) and self._values.flag(_ACCEPT):
+            if is_below and self._given.is_on and self._given.accept_changes:
                 return None
             advice = f"or give it a sandbox of its own with `appswitch app up {_ON} {_ACCEPT}`"
             raise SwitchError(
@@ -139,7 +124,7 @@ class Confiner:
             )
         is_inherited = self._release_link is not None and self._store.has_link(self._release_link)
         if self._store.confined_folder(folder) is None and not is_inherited:
-            if self._had_sandbox(self._link) and not (self._values.flag(_ON) or self._values.flag(_OFF)):
+            if self._had_sandbox(self._link) and self._given.is_on is None:
                 raise SwitchError(
                     f"the application at {self._link} had a sandbox, whose settings {folder} does not have: run "
                     f"`appswitch app up` with {_ON} and its options, or with {_OFF}"
@@ -156,34 +141,33 @@ class Confiner:
 
     def _updated(self) -> Confinement | None:
         """Return the stored confinement, in which each option that is given has replaced its earlier values."""
-        values = self._values
-        if values.flag(_OFF) or not (self._stored or values.flag(_ON)):
-            for option in OPTIONS:
-                if option.name != _OFF and values.flag(option.name):
-                    problem = f"contradicts {_OFF}: leave one out" if values.flag(_OFF) else f"needs {_ON}: add that"
-                    raise UsageError(f"{option.name} {problem}")
+        given = self._given
+        if given.is_on is False or not (self._stored or given.is_on):
+            for option in given.given():
+                raise UsageError(f"{option} needs {_ON}: add that")
             return None
         if os.geteuid() == 0:
             raise SwitchError(f"root could leave a sandbox: run `appswitch app up {_ON}` as an ordinary user")
         old = self._stored or Confinement(SandboxSettings(str(self._file.parent)))
-        writes = [os.path.realpath(os.path.expanduser(text)) for text in _given(values, "--write") or ()]
+        writes = [os.path.realpath(os.path.expanduser(text)) for text in given.write or ()]
         widest = old.sandbox._replace(write=[*old.sandbox.write, *writes])
 
-        def replaced(option: str, stored: Sequence[str], convert: Callable[[str], str]) -> Sequence[str]:
-            texts = _given(values, option)
+        def replaced(
+            texts: Sequence[str] | None, stored: Sequence[str], convert: Callable[[str], str]
+        ) -> Sequence[str]:
             return stored if texts is None else tuple(dict.fromkeys(map(convert, texts)))
 
         sandbox = old.sandbox._replace(
-            read=replaced("--read", old.sandbox.read, lambda text: files.resolve(widest, "--read", text)),
-            write=replaced("--write", old.sandbox.write, lambda text: files.resolve(old.sandbox, "--write", text)),
-            hide=replaced("--hide", old.sandbox.hide, lambda text: files.resolve(widest, "--hide", text)),
-            pass_env=replaced("--pass-env", old.sandbox.pass_env, _variable_name),
+            read=replaced(given.read, old.sandbox.read, lambda text: files.resolve(widest, "--read", text)),
+            write=replaced(given.write, old.sandbox.write, lambda text: files.resolve(old.sandbox, "--write", text)),
+            hide=replaced(given.hide, old.sandbox.hide, lambda text: files.resolve(widest, "--hide", text)),
+            pass_env=replaced(given.pass_env, old.sandbox.pass_env, _variable_name),
         )
-        ports = host_ports.given(values)
-        return _with_proxy(values, old)._replace(
+        ports = self._choices.host_ports
+        return _with_proxy(given, old)._replace(
             sandbox=sandbox,
-            egress_allow=replaced("--egress-allow", old.egress_allow, _with_absolute_file),
-            egress_report=_report(values, old.egress_report),
+            egress_allow=replaced(given.egress_allow, old.egress_allow, _with_absolute_file),
+            egress_report=old.egress_report if given.egress_report is None else given.egress_report,
             host_ports=old.host_ports if ports is None else ports,
         )
 
@@ -216,11 +200,11 @@ class Confiner:
                 asked |= permissions.of_allow_list(entries)
             if not is_editable or self._stored is None or value not in self._stored.egress_allow:
                 given |= permissions.of_allow_list(entries)
-        if self._values.flag("--as"):
+        if self._choices.name is not None:
             given.add(Permission(permissions.NAME, plan.name))
         self._added = permissions.missing(asked, wanted.accepted | given)
         refused = [each for each in self._added if self._stored is not None or each.opens_network]
-        if refused and not self._values.flag(_ACCEPT):
+        if refused and not self._given.accept_changes:
             repeat = f"add {_ACCEPT}" if self._is_up else f"run `appswitch app up {_ACCEPT}`"
             raise SwitchError(
                 f"{display_path(self._file)} or a file that it uses would widen the sandbox, by "
@@ -231,30 +215,23 @@ class Confiner:
         self._wanted = wanted._replace(accepted=frozenset(asked | names))
 
 
-def opener_for(values: Values, file: Path) -> Opener:
+def opener_for(copies: UserCopies, file: Path) -> Opener:
     """Return the function with which to open an application file whose plan is not needed. Raises SwitchError."""
-    store = ConfinementStore(switches.state_homes(values))
+    store = copies.confinements
     folder = store.confined_folder(releases.real(file.parent))
-    return os.open if folder is None else _visible_files(values, store.read(folder).sandbox).opener()
+    return os.open if folder is None else _visible_files(copies, store.read(folder).sandbox).opener()
 
 
-def _visible_files(values: Values, sandbox: SandboxSettings) -> files.VisibleFiles:
-    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, os.geteuid())
-    return files.VisibleFiles(sandbox, os.environ, run_dir.path, switches.state_homes(values))
+def _visible_files(copies: UserCopies, sandbox: SandboxSettings) -> files.VisibleFiles:
+    run_dir = client.run_dir_for(copies.run_dir_option, os.environ, os.geteuid())
+    return files.VisibleFiles(sandbox, os.environ, run_dir.path, copies.homes)
 
 
-def _given(values: Values, option: str) -> list[str] | None:
-    """Return the values of a repeatable option, or None if it is not given. `none` is the empty list."""
-    if not values.flag(option):
-        return None
-    return [text for text in values.all(option) if text.strip().lower() != allow_list.NONE]
-
-
-def _with_proxy(values: Values, old: Confinement) -> Confinement:
+def _with_proxy(given: SandboxChoices, old: Confinement) -> Confinement:
     """Return the confinement with the proxy of the options. Another proxy does not inherit the password."""
-    url = values.one(_PROXY)
+    url = given.egress_proxy
     new = old if url in (None, old.egress_proxy) else old._replace(egress_proxy=url or "", password_file="")
-    if (path := values.one(_PASSWORD_FILE)) is not None:
+    if (path := given.egress_proxy_password_file) is not None:
         new = new._replace(password_file=os.path.abspath(os.path.expanduser(path)))
     try:
         server = proxy.parse_option(new.egress_proxy) if new.egress_proxy or url is not None else None
@@ -265,13 +242,6 @@ def _with_proxy(values: Values, old: Confinement) -> Confinement:
     except ValueError as error:
         raise UsageError(str(error)) from None
     return new
-
-
-def _report(values: Values, stored: bool) -> bool:
-    text = values.one("--egress-report")
-    if text and text.lower() != "no":
-        raise UsageError(f"--egress-report takes no value, or =no to turn it off, not {text[:80]!r}")
-    return stored if text is None else not text
 
 
 def _variable_name(text: str) -> str:
@@ -291,13 +261,3 @@ def _writable_lists(confinement: Confinement) -> list[str]:
     sandbox = confinement.sandbox
     paths = (os.path.realpath(value[1:]) for value in confinement.egress_allow if value.startswith("@"))
     return [path for path in paths if sandbox.may_write(path) and sandbox.shows(path) and path not in sandbox.write]
-
-
-def _with_options(plan: Plan, options: Sequence[str]) -> Plan:
-    """Return the plan in which all parts, and the commands of `app run`, have these further options of `run`."""
-    parts = {
-        key: part._replace(options=[*part.options, *options])
-        for key, part in plan.parts.items()
-        if part.kind != EXTERNAL
-    }
-    return plan._replace(parts=plan.parts | parts, options=[*plan.options, *options])

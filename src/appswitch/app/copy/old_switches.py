@@ -9,20 +9,18 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import closing, suppress
 from urllib.parse import urlsplit
 
-from appswitch.app.copy import discovery
-from appswitch.app.copy.discovery import Copy
+from appswitch.app.copy.discovery import Run, UserCopies
 from appswitch.app.plan import Plan
 from appswitch.app.session import IncompatibleRunner, Session
-from appswitch.app.store.state import CopyRecord, StateDir
-from appswitch.cli.commands.app import switches
-from appswitch.cli.main import print_stderr, warn
-from appswitch.cli.parsing.options import Values
+from appswitch.app.store.state import StateDir
 from appswitch.control import client, paths
 from appswitch.control.paths import RunDir
 from appswitch.model.identity import Refusal
 from appswitch.model.options import exposure
+from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.switch import unreachable
 from appswitch.switch.unreachable import UnreachableSwitch
+from appswitch.text.diagnostics import print_stderr, warn
 
 #: Seconds for a switch to close the ports of the programs that have just been stopped.
 _RELEASE_TIMEOUT = 1.0
@@ -30,39 +28,39 @@ _RETRY_INTERVAL = 0.05
 _REPLY_TIMEOUT = 5.0
 
 
-def free_run_dir(values: Values) -> None:
+def free_run_dir(copies: UserCopies) -> None:
     """Stop a switch that holds the lock of the run directory, or its cluster's ports. Raises SwitchError."""
-    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, os.geteuid())
+    run_dir = client.run_dir_for(copies.run_dir_option, os.environ, os.geteuid())
     for switch in _find([run_dir]):
         is_member = os.path.exists(paths.membership_file(run_dir, os.environ, os.geteuid()))
         if switch.holds_lock or (is_member and not os.path.exists(run_dir.control)):
             _stop(switch, "no other can start beside it")
 
 
-def free_ports(values: Values, plan: Plan, run_dir: RunDir, copies: Sequence[Copy]) -> None:
+def free_ports(copies: UserCopies, plan: Plan, run_dir: RunDir, runs: Sequence[Run]) -> None:
     """Stop the switches that hold ports of the plan, and bring their copies to the switch in `run_dir`."""
-    run_dirs = [*switches.run_dirs(values), *(copy.run_dir for copy, _ in copies)]
-    ports = set(_host_ports(plan, copies))
+    run_dirs = [*copies.run_dirs, *(run.run_dir for run in runs)]
+    ports = set(_host_ports(plan, runs))
     deadline = time.monotonic() + _RELEASE_TIMEOUT
     while (holders := [each for each in _find(run_dirs) if each.ports & ports]) and time.monotonic() < deadline:
         time.sleep(_RETRY_INTERVAL)
     for switch in holders:
         _stop(switch, f"it holds port {min(switch.ports & ports)}")
-        for copy, record in copies:
-            if copy.run_dir.is_same(switch.run_dir) and copy.has_runner() and discovery.is_cut_off(copy, record):
-                _move_to_switch(copy, record, run_dir)
+        for run in runs:
+            if run.run_dir.is_same(switch.run_dir) and run.state.has_runner() and run.is_cut_off():
+                _move_to_switch(run, run_dir)
 
 
-def _move_to_switch(copy: StateDir, record: CopyRecord, run_dir: RunDir) -> None:
+def _move_to_switch(run: Run, run_dir: RunDir) -> None:
     """Restart a copy of a stopped switch under the one in `run_dir`, or tell the user what to do."""
-    if discovery.is_folder_gone(record, discovery.origin_of(copy, record)):
+    if run.is_folder_gone():
         advice = "its folder is gone, so run `appswitch app prune`"
-    elif copy.run_dir.is_same(run_dir) and _reconnect(copy):
-        print_stderr(f"restarting {record.name} too, because it ran under that switch")
+    elif run.run_dir.is_same(run_dir) and _reconnect(run.state):
+        print_stderr(f"restarting {run.name} too, because it ran under that switch")
         return
     else:
-        advice = f"run `appswitch app up` in {os.path.dirname(record.file)}"
-    warn(f"{record.name} ran under that switch, and has no network: {advice}")
+        advice = f"run `appswitch app up` in {run.file.parent}"
+    warn(f"{run.name} ran under that switch, and has no network: {advice}")
 
 
 def _find(run_dirs: Collection[RunDir]) -> list[UnreachableSwitch]:
@@ -77,16 +75,15 @@ def _stop(switch: UnreachableSwitch, reason: str) -> None:
     unreachable.stop(switch)
 
 
-def _host_ports(plan: Plan, copies: Sequence[Copy]) -> Iterator[int]:
+def _host_ports(plan: Plan, runs: Sequence[Run]) -> Iterator[int]:
     """Yield the host's ports that the plan may need. Those of a Procfile are guessed from the URLs in use."""
     for part in plan.parts.values():
         yield from part.opens
-        for option in part.options:
-            if option.startswith("--expose="):
-                with suppress(Refusal):  # it is for a gateway
-                    yield exposure.parse(option.partition("=")[2]).host_port
+        for text in part.options.values(ProgramSpec.expose):
+            with suppress(Refusal):  # it is for a gateway
+                yield exposure.parse(text).host_port
         if part.opens_any:
-            urls = (url for _, record in copies for row in record.parts for url in row.urls)
+            urls = (url for run in runs for row in run.status.parts for url in row.urls)
             yield from (urlsplit(url).port or 80 for url in urls)
 
 

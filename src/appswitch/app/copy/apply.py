@@ -1,8 +1,6 @@
-"""Asks an application's runner to start parts: checks for conflicts, sends the request, and waits for readiness.
+"""Applies a `CopyChange`: stops what it replaces, asks the runner to start the parts, and waits until they are ready.
 
-`app up`, `restart` and `run` use this. A part is an entry of the application file, and a copy is one running
-application, identified by `plan.digest`. Its runner, spawned on demand, is the process that supervises its parts. A
-program is `managed` if a runner has started it.
+The runner is spawned if none is up. A program is `managed` if a runner has started it.
 """
 
 import os
@@ -12,24 +10,24 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from functools import partial
-from pathlib import Path
 
-from appswitch.app import status
+from appswitch.app import gradle, status
+from appswitch.app.copy import deploy, docker, host_ports, planning, stopping, switches
+from appswitch.app.copy.choices import Intent
+from appswitch.app.copy.compare import CopyChange
+from appswitch.app.copy.deploy import DeployOptions
+from appswitch.app.copy.locate import Copy
+from appswitch.app.copy.placement import name_in_use_error, pass_on_focus
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.parts import diagnosis, readiness
-from appswitch.app.plan import Plan
 from appswitch.app.runner import server
 from appswitch.app.session import Session, connect_or_lock
-from appswitch.app.store import state
-from appswitch.app.store.state import CopyRecord, StateDir
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.commands.app import deploy, docker, stop, switches
-from appswitch.cli.commands.app.deploy import DeployOptions
-from appswitch.cli.commands.app.placement import CopyPlacement, name_in_use_error, pass_on_focus
-from appswitch.cli.main import print_stderr, warn
+from appswitch.app.store import earlier_files
+from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control.errors import SwitchError
 from appswitch.linux.process import procfs
+from appswitch.text.diagnostics import print_stderr, warn
 
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
 REPEAT_DELAY = 0.25
@@ -56,40 +54,30 @@ class Phase(Enum):
     ACCEPTED = auto()
 
 
+def remember_choices(copy: Copy, change: CopyChange) -> None:
+    """Store the options of `up` for later commands, and say which are in effect. Raises SwitchError."""
+    plan, directory = change.plan, change.placement.state
+    copy.confiner.save(plan.name)
+    host_ports.remember(copy, plan, directory)
+    docker.remember(copy, plan, directory)
+    if not directory.has_runner() and (warning := gradle.shared_home_warning(plan, planning.environment())):
+        warn(warning)
+
+
 class StartRequest:
-    """A request to start the parts in `keys`, and to replace those in `restart`.
+    """The request to a runner for one change. That of `app run` leaves a running copy as it is."""
 
-    `distributed` means that other parts run on other hosts (--only). `for_command` is set by `app run`, which leaves a
-    running copy unchanged. `env_files` are those of --env-file, which later commands use while the copy runs.
-    """
-
-    def __init__(
-        self,
-        placement: CopyPlacement,
-        plan: Plan,
-        keys: list[str],
-        options: DeployOptions,
-        *,
-        distributed: bool,
-        restart: Sequence[str] = (),
-        for_command: bool = False,
-        env_files: Sequence[Path] | None = None,
-    ) -> None:
-        if distributed and plan.docker:
-            raise SwitchError(
-                f"{plan.name} is spread over several hosts, each of which would have its own containers and data: run "
-                "it on one host, or add --no-docker to `appswitch app up`"
-            )
-        self.plan = plan
-        self.keys = plan.with_host_steps(keys)
-        self._options = options
-        self._distributed = distributed
-        self._restart = list(restart)
-        self._spares_others = bool(restart)  # `up` adds to `_restart` too, but replaces every changed part
-        self._for_command = for_command
-        self._env_files = env_files
-        self._placement = placement
-        self.state = placement.state
+    def __init__(self, change: CopyChange, options: DeployOptions) -> None:
+        self.plan = plan = change.plan
+        self.keys = list(change.keys)
+        self._options = options._replace(numbers=change.numbers)
+        self._distributed = change.distributed
+        self._restart = list(change.restart)
+        self._spares_others = bool(change.restart)  # `up` adds to `_restart` too, but replaces every changed part
+        self._for_command = change.intent is Intent.RUN
+        self._starting = change.starting()
+        self._placement = change.placement
+        self.state = change.placement.state
         self.names = [name for key in self.keys for name in plan.parts[key].instance_names]
         self.errors = Printer(self.names, 2)
         self.has_joined = False  # whether a runner was already up
@@ -144,6 +132,7 @@ class StartRequest:
                 switches.check_not_nested()  # the runner of the caller's own copy has just exited
                 self._prepare()
                 try:
+                    earlier_files.remove_origin(self.state.path)
                     socket_or_lock = server.spawn(self.state, socket_or_lock, self.plan)
                 except OSError as error:
                     raise self.state.unusable_error(error) from None
@@ -158,7 +147,7 @@ class StartRequest:
             self.keys = deploy.keys_to_await(session)
         else:
             self._placement.save(self.keys)
-            app_copy.create_folders(self.plan, self.keys)
+            planning.create_folders(self.plan, self.keys)
             send = partial(
                 session.send,
                 "up",
@@ -168,7 +157,7 @@ class StartRequest:
                 start=self.keys,
                 restart=self._restart,
                 spares_others=self._spares_others,
-                env=app_copy.environment_in(self.plan, self.state),
+                env=planning.environment_in(self.plan, self.state),
                 distributed=self._distributed,
                 follow=follow,
                 linger=linger,
@@ -176,8 +165,7 @@ class StartRequest:
                 **self._options.request_fields(),
             )
             deploy.send_in_turn(session, send, self._options.timeout, on_wait=self._placement.close)
-            if self._env_files is not None or not self.has_joined:
-                self.state.write_env_files(self._env_files)
+            self._placement.save_accepted(self._starting)
         session.wait(lambda: True)  # for the reply
         return Phase.WAITING if self.has_joined and session.is_ending else Phase.ACCEPTED
 
@@ -189,18 +177,18 @@ class StartRequest:
     def _prepare(self) -> None:
         """Stop what a killed runner has left, before a new one starts. Raises SwitchError if the names are taken."""
         plan = self.plan
-        record = self.state.read()
-        if record is None or record.digest != plan.digest:
-            record = CopyRecord(plan.name, plan.file)
+        saved = self.state.read()
+        if saved is None or saved.digest != plan.digest:
+            saved = RunStatus(plan.name, plan.file)
         observed = self._ask_switch()
-        was_killed = record.is_of_this_boot and not record.ended and any(row.pid for row in record.parts)
+        was_killed = saved.is_of_this_boot and not saved.ended and any(row.pid for row in saved.parts)
         if was_killed or any(program.managed for program in observed.own_programs(plan.digest)):
             print_stderr(f"the last runner of {plan.name} was killed: stopping the parts that it left")
-            stop.stop_leftovers(self.state, record, None, timeout=None)
+            stopping.stop_leftovers(self.state, saved, None, timeout=None)
             observed = self._ask_switch()
         self._check_conflicts(observed, distributed=self._distributed)
-        docker.stop_leftovers(self.state, None, unless=plan.docker)
-        state.prune(self.state.run_dir, self.state.home)
+        stopping.stop_containers(self.state, None, unless=plan.docker)
+        self._placement.prune()
 
     def _check_runner(self) -> Phase:
         """Check that the existing runner can be used. If it is exiting, wait for that.
@@ -240,11 +228,9 @@ class StartRequest:
         return Phase.SENDING
 
     def _stop_runner(self, reason: str) -> None:
-        """Tell the runner to stop, and keep its focus and its files of variables for the next one."""
+        """Tell the runner to stop, and keep its focus for the next one."""
         switches.check_not_nested()
         print_stderr(f"stopping {self.plan.name} first, because {reason}")
-        if self._env_files is None:  # the plan was loaded with these
-            self._env_files = self.state.read_env_files()
         pass_on_focus(self.state.run_dir, self.plan.digest, self.plan.digest)
         self.session.send_down(None)
 
@@ -317,7 +303,7 @@ class StartRequest:
             session.send("release")
             session.wait(lambda: not session.is_ending)
         if session.is_closed and not session.has_ended:  # the runner was killed
-            stop.stop_without_runner(self.state, None, timeout=None)
+            stopping.stop_without_runner(self.state, None, timeout=None)
 
 
 def wait_or_interrupt(session: Session, keys: Collection[str], options: DeployOptions) -> int:

@@ -13,26 +13,20 @@ from appswitch.app.output import Printer
 from appswitch.app.plan import Plan
 from appswitch.app.session import Session
 from appswitch.app.status import DeployStatus, InstanceStatus, RunnerBusy
-from appswitch.cli.main import print_stderr
-from appswitch.cli.parsing.options import Values
 from appswitch.control.errors import SwitchError
+from appswitch.text.diagnostics import print_stderr
 
-_READY_TIMEOUT, _MAX_TIMEOUT = 300.0, 86400.0
+READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
 _RETRY_INTERVAL = 0.25
 
 
 class DeployOptions(NamedTuple):
     """How a command wants instances to be replaced and awaited."""
 
-    timeout: float = _READY_TIMEOUT
+    timeout: float = READY_TIMEOUT
     is_timeout_total: bool = False  # otherwise it applies to each instance
     all_at_once: bool = False
     numbers: Mapping[str, Sequence[int]] = {}  # for the parts of which only some instances were named
-
-    @classmethod
-    def parse(cls, values: Values) -> DeployOptions:
-        timeout = values.seconds("--timeout", _READY_TIMEOUT, _MAX_TIMEOUT)
-        return cls(timeout, values.flag("--timeout"), values.flag("--all-at-once"))
 
     def request_fields(self) -> dict[str, object]:
         return {"numbers": self.numbers, "all_at_once": self.all_at_once}

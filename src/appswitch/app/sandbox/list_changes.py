@@ -3,20 +3,19 @@
 from collections.abc import Collection
 from contextlib import closing
 
+from appswitch.app.copy.discovery import UserCopies
 from appswitch.app.session import IncompatibleRunner, Session
-from appswitch.cli.commands.app import copy as app_copy
-from appswitch.cli.main import warn
-from appswitch.cli.parsing.options import Values
+from appswitch.text.diagnostics import warn
 
 _TIMEOUT = 20.0
 
 
-def tell_runners(values: Values, targets: Collection[str], entries: str, *, remove: bool) -> None:
+def tell_runners(copies: UserCopies, targets: Collection[str], entries: str, *, remove: bool) -> None:
     """Change the planned lists of the parts with these labels or names. Only a sandbox's runner acts on that."""
     names = {target.partition("/")[0] for target in targets}
-    for copy, record in app_copy.known_copies(values):
-        if any(row.label.partition("/")[0] in names for row in record.parts) and (sock := copy.connect()):
-            with closing(Session(copy, sock, lambda *_: None)) as session:
+    for run in copies.runs:
+        if any(row.label.partition("/")[0] in names for row in run.status.parts) and (sock := run.state.connect()):
+            with closing(Session(run.state, sock, lambda *_: None)) as session:
                 session.send("allow", targets=list(targets), entries=entries, remove=remove)
                 try:
                     session.wait(lambda: True, _TIMEOUT)
