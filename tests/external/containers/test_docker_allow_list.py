@@ -131,9 +131,9 @@ def test_aliases_need_no_entry_and_extra_hosts_can_be_listed(machine: Machine) -
     assert probe(machine, "app", "look_up good.test", f"ask tcp {forged} 9") == ["unknown", "EACCES"]
 
 
-def test_an_empty_label_gives_a_warning(machine: Machine) -> None:
+def test_an_empty_label_is_refused(machine: Machine) -> None:
     for options in ("-l appswitch.egress-allow=", "--network host -l appswitch.egress-allow="):
-        assert "egress-allow is empty, so it restricts nothing" in machine.sh(f"{RUN} --rm {options} {BOX} true 2>&1")
+        assert "egress-allow is empty, so it would restrict" in machine.refusal(f"{RUN} --rm {options} {BOX} true")
 
 
 def test_direct_dns_and_a_link_to_an_outside_name(machine: Machine) -> None:

@@ -93,7 +93,8 @@ def _up_options(run_dir: RunDir) -> list[str]:
     last_membership = membership.load(paths.membership_file(run_dir, os.environ, os.geteuid()))
     saved = last_membership.options if last_membership else {}
     keys = sorted(setting.key for setting in SWITCH_SETTINGS if setting.key in saved)
-    return [f"--reset={key}" for key in keys if saved[key].origin == membership.ENVIRONMENT]
+    empty = {setting.key for setting in SWITCH_SETTINGS if not os.environ.get(setting.variable, "unset").strip()}
+    return [f"--reset={key}" for key in keys if saved[key].origin == membership.ENVIRONMENT and key not in empty]
 
 
 def _stop_if_unused(run_dir: RunDir) -> bool:

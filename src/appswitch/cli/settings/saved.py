@@ -8,7 +8,7 @@ the file's 2 is not a new value, each saved setting has the digests of the value
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.cli.settings.sources import Config, SettingSource
+from appswitch.cli.settings.sources import Config, SettingSource, lifted_by_empty_variable
 from appswitch.control.errors import SwitchError
 from appswitch.router.membership import SavedOption
 from appswitch.switch.settings.spec import SETTINGS, SWITCH_SETTINGS
@@ -28,7 +28,7 @@ class Merged(NamedTuple):
 
 
 def merge(config: Config, saved: Mapping[str, SavedOption], reset: Collection[str] = ()) -> Merged:
-    """Add the saved settings that still apply. Raises SwitchError if one of them is no longer valid."""
+    """Add the saved settings that still apply. Raises SwitchError if one is invalid, or an empty variable lifts it."""
     options = {
         setting.key: SavedOption(config.given[setting], source.origin, overrides=source.digests[1:])
         for setting, source in config.sources.items()
@@ -54,6 +54,9 @@ def merge(config: Config, saved: Mapping[str, SavedOption], reset: Collection[st
             raise SwitchError(str(error)) from None
     options |= restored
     dropped = [key for key in _KEYS if key in saved and key not in options]
+    for key in dropped:
+        if config.sources[SETTINGS[key]].is_emptied and key not in reset and ALL not in reset:
+            raise lifted_by_empty_variable(SETTINGS[key], f"the saved {as_flag(key, saved[key].values)}")
     return Merged(Config(given, sources, config.file), options, list(restored), dropped)
 
 

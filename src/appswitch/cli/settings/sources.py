@@ -27,6 +27,13 @@ OPTION_GROUPS = {
     "Serf": "--serf --serf-port --serf-join",
     "Monitoring and tuning": "--metrics --log-level --workers --transport",
 }
+#: The settings whose absence allows more. An empty variable, as from a template that lacks a value, may not clear them.
+_RESTRICTING = frozenset(
+    {
+        *("egress", "egress-proxy", "dns-forward", "resolver", "per-user", "socket-mode", "socket-group"),
+        *("gateway-connections", "port-range", "tunnel-ports"),
+    }
+)
 
 
 class InvalidSetting(UsageError, SwitchError):
@@ -41,6 +48,8 @@ class SettingSource(NamedTuple):
     origin: str = FLAG  # saved with the value: FLAG, ENVIRONMENT or the file's path
     #: A hash of each value given (flag, variable, file; the first wins), so that `saved.py` can tell what has changed.
     digests: tuple[str, ...] = ()
+    #: Whether an empty variable leaves a restricting setting without a value.
+    is_emptied: bool = False
 
 
 @dataclass(frozen=True)
@@ -81,13 +90,22 @@ def collect(values: Values, environ: Mapping[str, str], uid: int) -> Config:
             source = SettingSource(f"file {file.path}", f"{file.path}: {key}", file.path)
             given[setting] = _parse(setting, file.values(key, setting.many), source)
         else:
-            source = SettingSource()
+            source = SettingSource(is_emptied=variable is not None and key in _RESTRICTING)
+            if key in file.table and source.is_emptied:
+                raise lifted_by_empty_variable(setting, f"{key} in {file.path}")
             if key in file.table:
                 warn(f"{setting.variable} is empty, so {key} in {file.path} does not apply: unset it to use the file's")
         layers = [("flag", flags or None), ("env", variable), ("file", file.table.get(key))]
         digests = (hashlib.sha256(ascii(layer).encode()).hexdigest()[:16] for layer in layers if layer[1] is not None)
         sources[setting] = source._replace(digests=tuple(digests))
     return Config(given, sources, file.path)
+
+
+def lifted_by_empty_variable(setting: Setting[Any], restriction: str) -> SwitchError:
+    return SwitchError(
+        f"{setting.variable} is empty, which would lift the restriction of {restriction}: give the variable a value, "
+        "or unset it"
+    )
 
 
 def _parse(setting: Setting[Any], values: Sequence[object], source: SettingSource) -> tuple[str, ...]:

@@ -15,7 +15,7 @@ import logging
 import os
 import socket
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -62,6 +62,7 @@ from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.serving import draining
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry
+from appswitch.table.store import Table
 from appswitch.text import duration
 
 log = logging.getLogger("appswitch.supervisor")
@@ -183,8 +184,11 @@ class _RuntimeCall:
         )
         config = self._join_engines_namespace(config)
         joined = spec.network_path(config)
+        own_egress = container_options.request["options"].get("egress")
         container_options = network_sharing.inherit_limits(container_options, joined, self._containers)
-        notes = BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts)
+        inherits_egress = container_options.request["options"].get("egress") != own_egress
+        mode = self._mode(container_options, facts, config, inherits_egress=inherits_egress)
+        notes = BundleNotes(container_options, first_fd, "", "", mode, facts)
         fds: list[int] = []
         if not notes.mode.native:
             if check_request(container_options.request).options.io_uring:
@@ -208,7 +212,9 @@ class _RuntimeCall:
                         return spec.with_network(config, network.namespace_path(entry.fds["engine"][0]))
         return config
 
-    def _mode(self, container_options: ContainerOptions, facts: Facts, config: Document) -> native.Mode:
+    def _mode(
+        self, container_options: ContainerOptions, facts: Facts, config: Document, *, inherits_egress: bool
+    ) -> native.Mode:
         path = spec.network_path(config)
         on_host = facts.host_network or path is None or (bool(path) and self._is_host_namespace(path))
         firewalled, in_pod = False, facts.owner.startswith(POD)
@@ -220,7 +226,15 @@ class _RuntimeCall:
                 if may_rejoin and network_sharing.has_only_siblings(path, self._containers, in_pod=in_pod):
                     return native.Mode(firewalled=True)
                 firewalled = True
-        return native.decide(container_options, config, on_host=on_host, firewalled=firewalled)
+
+        def find_restriction() -> str:
+            with closing(Table(self._run_dir.table)) as table:
+                access = table.policy.access()
+                return native.restriction_of(container_options, self._egress, access, inherits_egress=inherits_egress)
+
+        return native.decide(
+            container_options, config, on_host=on_host, firewalled=firewalled, find_restriction=find_restriction
+        )
 
     def _is_host_namespace(self, namespace: str) -> bool:
         return any(os.path.samefile(namespace, f"/proc/{pid}/ns/net") for pid in (self._pid, os.getpid()))

@@ -27,6 +27,8 @@ _LABELS = {field.option: field for field in FIELDS if field.has_label}
 _KEYS = (*_LABELS, "ports", "drain", "path")
 #: The keys whose empty value could be mistaken for "nothing", each with a value that restricts.
 _RESTRICTING = {"egress-allow": "none", "egress": "deny", "ports": "none", _TAG + groups.GROUP: "NAME"}
+#: Those of them that also have a value which restricts nothing.
+_LIFTED_BY_VALUE = ("egress", "ports")
 _MAX_PORTS = 2048
 _MAX_UNSCOPED_LENGTH = 136
 #: The default and maximum time, in seconds, that open connections get before a container receives its stop signal.
@@ -107,6 +109,7 @@ def decide(facts: Facts, *, scoped: bool = False, outside_first: bool = False) -
     With `outside_first`, a plain container keeps its engine's resolv.conf and hosts on the default bridge too.
     """
     settings = _user_settings(facts)
+    _check_empty_values(facts)
     if (path := settings.pop("path", "auto")) not in ("auto", "engine"):  # it only asks for less, so it is no key
         raise Refusal(f"{_PREFIX}path takes auto or engine, not {path[:80]!r}")
     for key in settings:
@@ -206,21 +209,38 @@ def _user_settings(facts: Facts) -> dict[str, str]:
         if maybe_from_image:
             raise Refusal(
                 f"the image has the label {label}, and an image may not choose its identity: "
-                f"give another value, or none with --label {label}="
+                f"give another value{'' if key in _LIFTED_BY_VALUE else f', or none with --label {label}='}"
             )
         if settings.setdefault(key, value) != value:
             raise Refusal(f"{label} has one value as a label and another as an annotation: give only one")
     return {key: value for key, value in settings.items() if value}
 
 
+def _empty_restrictions(facts: Facts) -> dict[str, str]:
+    """Return each restricting label that is empty, with an example of a value that restricts."""
+    examples = {_PREFIX + key: example for key, example in _RESTRICTING.items()}
+    return {
+        label: text for label, text in examples.items() if facts.annotations.get(label, facts.labels.get(label)) == ""
+    }
+
+
+def _check_empty_values(facts: Facts) -> None:
+    """Raise Refusal for an empty restriction, unless that is the only way to clear a value of the image."""
+    for label, example in _empty_restrictions(facts).items():
+        has_lifting_value = label.removeprefix(_PREFIX) in _LIFTED_BY_VALUE
+        if has_lifting_value or not (facts.image_labels or {}).get(label):
+            raise Refusal(
+                f"{label} is empty, so it would restrict nothing: to restrict, write {label}={example}, or else leave "
+                "it out"
+            )
+
+
 def empty_value_warnings(facts: Facts) -> list[str]:
-    """Return a warning for each restricting key that is empty, and so unset, as when a Compose file's variable is."""
-    warnings = []
-    for key, example in _RESTRICTING.items():
-        label = _PREFIX + key
-        if facts.annotations.get(label, facts.labels.get(label)) == "":
-            warnings.append(f"{label} is empty, so it restricts nothing: to restrict, write {label}={example}")
-    return warnings
+    """Return a warning for each restricting label of the image that an empty value clears."""
+    return [
+        f"{label} is empty, so it restricts nothing: to restrict, write {label}={example}"
+        for label, example in _empty_restrictions(facts).items()
+    ]
 
 
 def _split(text: str) -> list[str]:
