@@ -24,7 +24,7 @@ difference whether the program sets an option before or after `listen()`, unless
 |---|---|
 {differing}
 
-A warning appears on the program's standard error and in `appswitch logs`, once for each option. To restrict who may
+The program's standard error and `appswitch logs` explain each refused restriction once. To restrict who may
 connect, use a [policy](../guides/policy.md).
 
 ## Options that the listener acts on

@@ -26,7 +26,7 @@
     CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
         X(report) X(send_answers) \
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) \
-        X(acceptor_index) X(port_parity) X(copy) \
+        X(acceptor_index) X(port_parity) X(copy) X(gid) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
         X(connection_ports) X(network) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
         X(landlock_domains) X(diag) X(is_in_host_network) X(hostname_ports) \
@@ -118,7 +118,7 @@
     CLASS(core_support) X(ByEngine) X(Direct) X(DEVICE_OPTIONS) X(DOUBLED_OPTIONS) X(HOSTS_PATH) X(own_namespace) \
         X(prepare_egress) X(record_egress) X(wait_for_egress) X(harmless_copy) \
         X(MAX_CACHED_PROCESSES) X(MAX_FDINFO_FILES) X(MAX_TRACKED_SOCKETS) X(MANY_DESCRIPTORS) X(is_hidden_socket) \
-        X(COUNTERS) X(SPECIAL_OPTIONS) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
+        X(HOP_LIMITS) X(COUNTERS) X(SPECIAL_OPTIONS) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(MIN_TIMEOUT) X(TCP_ONLY) X(Call) X(SocketRecord) X(ConnectionAddresses) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(avoid_crowding) X(wrap_socket) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(read_touched) X(swap_dups) \

@@ -131,6 +131,8 @@ bool handle_connect(struct call *call)
         return false;
     attempt.reach = decide(&attempt);
     attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
+    if (attempt.touched && !is_true(C_METHOD(SUPPORT(HOP_LIMITS), isdisjoint, attempt.touched)))
+        return false; /* trap/calls/restricting_options.py decides */
     if (is_a(attempt.reach, SUPPORT(Translate))) {
         if (IS(attempt.reach, by_kube_proxy))
             return connect_outside(&attempt);

@@ -33,12 +33,19 @@ static bool is_final_tcp(const struct call *call)
     return end && GET_INT(end, kind) != UNIX && !contains(FINAL(GET(core.worker, background)), cookie);
 }
 
+/* Return whether a TCP option asks for signed segments, which trap/calls/restricting_options.py refuses. */
+static bool is_signature(int name)
+{
+    enum { MD5SIG = 14, MD5SIG_EXT = 32, AO_ADD_KEY = 38, AO_INFO = 40 };
+    return name == MD5SIG || name == MD5SIG_EXT || name == AO_ADD_KEY || name == AO_INFO;
+}
+
 bool handle_setsockopt(struct call *call)
 {
     int name = INT_ARGUMENT(call, 2);
     if (INT_ARGUMENT(call, 1) == SOL_SOCKET && (name == SO_LINGER || name == SO_OOBINLINE)) /* as proxies set them */
         return is_final_tcp(call) && leave_to_kernel(call);
-    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || name == TCP_INFO || name == TCP_FASTOPEN_CONNECT)
+    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || name == TCP_INFO || name == TCP_FASTOPEN_CONNECT || is_signature(name))
         return false;
     Object cookie;
     int sock = caller_copy_socket(call, &cookie);

@@ -70,18 +70,22 @@ static Object find_plan(const struct attempt *attempt)
 
 /* The socket */
 
-/* Create a socket that a firewall's rules by owner attribute to `uid`, as credentials.create_as() does. */
-static int socket_as(uid_t uid, int family)
+/* Create a socket that a firewall's rules by owner attribute to the program, as credentials.create_as() does. */
+static int socket_as(Object program, int family)
 {
+    uid_t uid = (uid_t)GET_INT(GET(program, identity), uid);
+    gid_t gid = (gid_t)GET_INT(program, gid);
     const int type = SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK;
-    if (uid == core.uid)
+    if (uid == core.uid && gid == core.gid)
         return socket(family, type, 0);
     int death_signal = 0, dumpable = prctl(PR_GET_DUMPABLE, 0, 0, 0, 0);
     pid_t parent = getppid();
     prctl(PR_GET_PDEATHSIG, &death_signal, 0, 0, 0);
-    uid_t previous = (uid_t)setfsuid(uid);
+    setfsgid(gid);
+    setfsuid(uid);
     int sock = socket(family, type, 0);
-    setfsuid(previous);
+    setfsuid(core.uid);
+    setfsgid(core.gid);
     if (dumpable == 1) /* a change of credentials clears this flag, and the signal for the parent's death */
         prctl(PR_SET_DUMPABLE, 1, 0, 0, 0);
     if (death_signal) {
@@ -95,15 +99,14 @@ static int socket_as(uid_t uid, int family)
 /* Create the socket in the worker's network namespace, or in that of a container's engine. Return -1 on failure. */
 static int open_socket(const struct attempt *attempt)
 {
-    uid_t uid = (uid_t)GET_INT(GET(attempt->call->program, identity), uid);
-    Object diag = GET(GET(attempt->call->program, network), diag);
+    Object program = attempt->call->program, diag = GET(GET(program, network), diag);
     if (diag == Py_None)
-        return socket_as(uid, attempt->family);
+        return socket_as(program, attempt->family);
     int home = (int)as_int(CACHED(own_namespace));
     int engine = ioctl((int)as_int(C_METHOD(diag, fileno)), SIOCGSKNS);
     if (engine < 0 || setns(own(engine), CLONE_NEWNET))
         return -1;
-    int sock = socket_as(uid, attempt->family);
+    int sock = socket_as(program, attempt->family);
     if (setns(home, CLONE_NEWNET))
         abort(); /* other programs must not get this container's network; the supervisor starts a new worker */
     close_now(engine);

@@ -36,6 +36,7 @@ void worker_attach(Object worker, Object support)
     core.epoll_reader = reader == Py_None ? -1 : (int)GET_INT(reader, fd);
     core.pid = getpid();
     core.uid = geteuid();
+    core.gid = getegid();
 }
 
 /* Run `body`. If it raises, log the exception and return false, as Events.guard() does. */

@@ -44,6 +44,7 @@ extern struct core {
     bool pass_rights;
     pid_t pid;
     uid_t uid;
+    gid_t gid;
 } core;
 void worker_attach(Object worker, Object support);
 bool guarded(void (*body)(void *), void *argument);

@@ -217,6 +217,7 @@ class AttachProgram(Message, op="attach_program"):
     pid: int = 0  # its first process
     is_tracing_paused: bool = False  # as after `PauseTracing`
     calls: Fd | None = None  # the records of its calls, if its filter may have WAIT_KILLABLE_RECV
+    may_change_network: bool = False  # as in `ProgramEntry`
 
 
 class AttachSignalTracer(Message, op="attach_signal_tracer"):
@@ -317,6 +318,7 @@ class AttachDevice(Message, op="attach_device"):
     hosts_writer: Fd | None = None  # the socket to the writer of its /etc/hosts (`--hosts-cache`)
     direct_dns: bool = False
     outside_links: Sequence[str] = ()  # as in `ProgramOptions`
+    may_change_network: bool = False  # as in `ProgramEntry`
 
 
 class DetachDevice(Message, op="detach_device"):

@@ -177,7 +177,8 @@ class ManagePolicy(ControlRequest, op="policy"):
     """Reads or changes the policy. `show` takes a `version`. `apply` replaces version `after` with `text`.
 
     `text` is compressed and in base64. `cut` also closes the open connections that the new policy denies.
-    `lookups` returns the names by which programs found outside addresses.
+    `force` applies it even if this host confines no hostile program. `lookups` returns the names by which programs
+    found outside addresses.
     """
 
     action: Literal["history", "show", "inventory", "lookups", "apply"]
@@ -187,6 +188,7 @@ class ManagePolicy(ControlRequest, op="policy"):
     cut: bool = False
     note: str = ""
     allow_unknown_keys: bool = False
+    force: bool = False
 
 
 class AddFault(ControlRequest, op="add_fault"):

@@ -85,7 +85,7 @@ class Forwarder:
         which is valid only if the forwarder's cache stores nothing.
         """
         waiting = len(self._inquiries)
-        effects = self._inquiries.ask(query, owner, deliver, over_tcp, servers or self._resolvers(), self._clock())
+        effects = self._inquiries.ask(query, owner, deliver, over_tcp, servers or self.resolvers(), self._clock())
         self._stats.add("dns_forwarded", len(self._inquiries) - waiting)
         self._apply(effects)
 
@@ -100,7 +100,7 @@ class Forwarder:
         """Drop all queries in flight without answering them."""
         self._apply(self._inquiries.close())
 
-    def _resolvers(self) -> ResolvConf:
+    def resolvers(self) -> ResolvConf:
         """Return the current servers and options. If they have changed, clear the cache of the old servers' answers."""
         host = self._host()
         if host is not self._last_host_conf:

@@ -121,4 +121,5 @@ def log_rejection(reason: HeaderRefused) -> None:
 def outbound_socket(address: str, kind: int, uid: int | None) -> socket.socket:
     """Return a non-blocking socket, owned by `uid` if possible so that its firewall rules apply. Raises OSError."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    return credentials.create_as(uid or None, lambda: socket.socket(family, kind | socket.SOCK_NONBLOCK))
+    owner = credentials.SocketOwner(uid) if uid else None
+    return credentials.create_as(owner, lambda: socket.socket(family, kind | socket.SOCK_NONBLOCK))

@@ -79,7 +79,7 @@ SET_SOCKET = (
     sockopt.SO_RIGHTS_NOTRUNC,
     *sockopt.SO_TIMESTAMPS,
     *sockopt.REUSEPORT_PROGRAMS,
-    sockopt.SO_ATTACH_FILTER,  # on a listener, the switch warns that these two have no effect
+    sockopt.SO_ATTACH_FILTER,  # the switch refuses a filter that it cannot enforce
     sockopt.SO_ATTACH_BPF,
     # These are rarely set. Trapping them lets connect() read them only from sockets on which they were set.
     sockopt.SO_REUSEADDR,

@@ -301,6 +301,7 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
     if not plan.as_engine:
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
+        messages.append(netlink.pinned_route_message(index, plan.nameserver, source))  # a VPN must not swallow queries
     if ipv6:
         if not (source := next((address for address in addresses if ":" in address), "")):
             source = LINK_LOCAL_SOURCE

@@ -88,7 +88,7 @@ FEATURES = {
     USER_NAMESPACES: Feature("Linux 3.8", "only root's programs can be run"),
     LANDLOCK: Feature(
         "Linux 6.7, with landlock among lsm= on the kernel's command line",
-        "a hostile program may bypass the switch, unless it runs with --egress deny",
+        "a hostile program without --egress deny may bypass the switch, unless that is root's and has its cgroup hook",
         guard=True,
     ),
     PASS_RIGHTS: Feature(

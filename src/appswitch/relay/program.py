@@ -90,6 +90,7 @@ class RelayProgram:
         #: Those of its aliases whose name may be an outside one.
         self.outside_aliases = {alias: self.aliases[alias] for alias in message.outside_links}
         self.direct_dns = message.direct_dns
+        self.may_change_network = message.may_change_network
         #: How it reaches the outside (`--egress`).
         self.egress = message.egress
         self.by_gateway = message.egress == "gateway"
@@ -142,6 +143,8 @@ class RelayProgram:
         #: Netlink sockets in its own namespace, if available: to set routing rules, and to list its UDP sockets.
         self.rule_socket = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
+        #: The group with which it has started, and so has created that socket.
+        self._gid = None if message.diag is None else os.fstat(message.diag).st_gid
         self.diversion = None if self.rule_socket is None else UdpDiversion(self.rule_socket)
         #: Identifies its network namespace, which only containers share.
         self.namespace: bytes | int = self.id
@@ -166,6 +169,12 @@ class RelayProgram:
         if not self.is_sandboxed and self.restriction is None:
             return caller
         return caller._replace(is_sandboxed=self.is_sandboxed, links=self.aliases)
+
+    @property
+    def owner(self) -> credentials.SocketOwner:
+        """Whom the host's firewall is to see behind its datagrams."""
+        assert self.identity is not None
+        return credentials.SocketOwner(self.identity.uid, self._gid)
 
     def set_allow_list(self, egress_allow: str) -> None:
         is_audit = self.restriction is not None and self.restriction.audit
@@ -219,7 +228,7 @@ class RelayProgram:
             return create() if user is None else credentials.call_as(user, create)
 
     def own_network(self) -> AbstractContextManager[None]:
-        """Enter a container's own network namespace. Raises OSError."""
+        """Enter its own network namespace. Raises OSError."""
         assert self.diag is not None
         return other_namespace.of_socket(self.diag.socket.fileno())
 

@@ -266,6 +266,7 @@ class Relay:
             queue.ignore_earlier_drops()
         self._loop.watch(program.fd, select.EPOLLIN, partial(self._on_device, program))
         self._dns.attach(program)
+        self._resolvers.own_tunnels.attach(program)
         self._udp.attach(program, predecessor)
 
     def _drain(self, ended: RelayProgram, turns_left: int) -> None:

@@ -41,6 +41,7 @@ SIGNAL_TRACER = "signal_tracer"
 _PLAIN_FIELDS = (
     *("worker", "device", "fenced", "hostname", "own_address", "chose_egress", "interrupted_call", "seccomp_filters"),
     *("release", "was_denied_ring", "proxy_password", "profile", "profile_user", "sandbox_folder"),
+    "is_mapped_to_root",
 )
 
 
@@ -93,6 +94,8 @@ class ProgramEntry:
     is_tracing_paused: bool = field(default=False, compare=False, repr=False)
     #: Whether it has asked for an io_uring without `--io-uring`.
     was_denied_ring: bool = False
+    #: Whether its user is root in its user namespace, as under `podman unshare`.
+    is_mapped_to_root: bool = False
     #: The password of its proxy. It is not among the options, because those are in the table and in listings.
     proxy_password: str = field(default="", repr=False)
     #: The path of its profile, and the folder in which its sandbox has started, or "". Both serve only messages.
@@ -129,6 +132,11 @@ class ProgramEntry:
     def is_made_by_root(self) -> bool:
         """Whether root has made its namespaces. With `--user` alone, the user makes them."""
         return self.identity.uid == 0 or self.container is not None or self.options.generator == trap_options.KERNEL
+
+    @property
+    def may_change_network(self) -> bool:
+        """Whether it can add devices, routes and firewall rules to its network namespace."""
+        return self.identity.uid == 0 or self.is_mapped_to_root
 
     @property
     def claimant(self) -> int:

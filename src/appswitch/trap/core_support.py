@@ -36,7 +36,7 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
 from appswitch.model.routing import cluster_ip, results
 from appswitch.model.service import Service
-from appswitch.model.serving import slow_paths
+from appswitch.model.serving import restricting_values, slow_paths
 from appswitch.peer import handoff
 from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.hosts import Hosts, Peer
@@ -129,6 +129,7 @@ COUNTERS = [
 ]  # fmt: skip
 ARRIVAL_MS = handoff.ARRIVAL_MS
 SPECIAL_OPTIONS = acceptors.SPECIAL_OPTIONS
+HOP_LIMITS = restricting_values.HOP_LIMITS
 DEVICE_OPTIONS = sockets.DEVICE_OPTIONS
 DOUBLED_OPTIONS = sockets.DOUBLED_OPTIONS
 HOSTS_PATH = hosts_file.PATH.encode()

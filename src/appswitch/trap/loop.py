@@ -331,7 +331,8 @@ class WorkerLoop:
             if (handlers := extension.handlers(program)) is not None:
                 self._handlers[program.number] = handlers
         self._worker.programs[program.number] = program
-        self._worker.added_devices.attach(program, has_run=message.again)
+        if message.may_change_network:
+            self._worker.own_networks.attach(program, has_run=message.again)
         self._recovery.attach(program, again=message.again)
         program.on_touched_evicted = partial(self._worker.counters.add, "tcp_options_evicted")
         if program.options.allows_signal_tracer:

@@ -50,9 +50,11 @@ class ProgramNetwork:
         """Return whether firewall rules may match the thread that connects, so that only `create_socket` will do."""
         return False
 
-    def create_socket(self, family: int, uid: int, caller: Callable[[], credentials.Credentials]) -> _socket.socket:
-        """Return a TCP socket of the program's user, for a connect() to the outside. Raises Failure or OSError."""
-        return credentials.create_as(uid, partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0))
+    def create_socket(
+        self, family: int, owner: credentials.SocketOwner, caller: Callable[[], credentials.Credentials]
+    ) -> _socket.socket:
+        """Return a TCP socket of the program's `owner`, for a connect() to the outside. Raises Failure or OSError."""
+        return credentials.create_as(owner, partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC))
 
     def tracks_original_destination(self, sock: _socket.socket) -> bool:
         """Return whether the network's rules may have redirected the connection, so that SO_ORIGINAL_DST applies."""

@@ -61,6 +61,13 @@ class Notices:
             with suppress(OSError):
                 self._start_writer(program, record["pid"], f"appswitch: {text}\n")
 
+    def send_once(self, program: TrappedProgram, text: str) -> None:
+        """Log the sentence as a warning and deliver it, unless the program has had it from this worker."""
+        if text not in program.sent_notices:
+            program.sent_notices.add(text)
+            log.warning("%s (program %d): %s", program.identity.label, program.number, text)
+            self.send(program, text)
+
     def _start_writer(self, program: TrappedProgram, pid: int, line: str) -> None:
         """Have a line written to the stderr of the program's first process. Raises OSError."""
         uid = program.identity.uid

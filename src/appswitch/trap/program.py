@@ -22,6 +22,7 @@ from appswitch.linux.arch import NR
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader
 from appswitch.linux.isolation import namespace, program_cgroup
 from appswitch.linux.process import closing, namespace_processes, pidfd, procfs, procmem
+from appswitch.linux.process.credentials import SocketOwner
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.sockets.view import View, release, view
@@ -195,6 +196,7 @@ class TrappedProgram:
         "epolls",
         "failed_calls",
         "generator",
+        "gid",
         "handler_watch",
         "hostname_ports",
         "identity",
@@ -229,6 +231,8 @@ class TrappedProgram:
         self.proxy_password = ""
         self.generator = generator
         self.diag = socket(fileno=diag)
+        #: The group with which it has started, and so has created that socket.
+        self.gid = os.fstat(diag).st_gid
         #: Whether its threads run outside that namespace. The C core then handles only its socket().
         self.is_in_host_network = False
         self.acceptors: dict[tuple[int, bool, int], socket] = {}
@@ -268,13 +272,11 @@ class TrappedProgram:
         self.explained_ports: set[int] = set()
         #: The awaited services whose absence was explained to its user, or soon will be (`calls.wait_reasons`).
         self.explained_waits: set[str] = set()
-        #: What its own Landlock rules allow, the ports of its latest rules, and the warnings that its user got of
-        #: rules that are not enforced (`calls.landlock`).
+        #: What its own Landlock rules allow, and the ports of its latest rules (`calls.landlock`).
         self.landlock_domains: list[Domain] = []
         self.landlock_ports: dict[int, None] = {}
-        self.landlock_warnings: set[str] = set()
-        #: The restrictions of its listeners of which its user was warned (`listeners.restrictions`).
-        self.unenforced_restrictions: set[str] = set()
+        #: The sentences that its user gets only once (`notices`).
+        self.sent_notices: set[str] = set()
         #: The ports at which `--health-cut` has begun to close its connections (`health.monitor`).
         self.cut_ports: set[int] = set()
         self.hostname_ports = HostnamePorts(number, identity.vip)
@@ -333,6 +335,11 @@ class TrappedProgram:
         if not options.sandbox and self.restriction is None:
             return caller
         return caller._replace(is_sandboxed=options.sandbox, links=options.link)
+
+    @property
+    def owner(self) -> SocketOwner:
+        """Whom the host's firewall is to see behind its connections."""
+        return SocketOwner(self.identity.uid, self.gid)
 
     @property
     def linked_caller(self) -> Caller:

@@ -41,7 +41,6 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.table.telemetry.outcomes import Outcomes
-from appswitch.trap.added_devices import AddedDevices
 from appswitch.trap.addresses.bound_ports import BoundClients
 from appswitch.trap.addresses.machine_ports import MachinePorts
 from appswitch.trap.addresses.peer_ports import PeerPorts
@@ -68,6 +67,7 @@ from appswitch.trap.other_hosts.core_placeholders import CorePlaceholder, CorePl
 from appswitch.trap.other_hosts.handshakes import Handshake, Handshakes
 from appswitch.trap.other_hosts.relay_client import RelayClient
 from appswitch.trap.other_hosts.remote_connect import RemoteConnects
+from appswitch.trap.own_networks import OwnNetworks
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
 from appswitch.trap.recovery.pending_installs import PendingInstalls
 from appswitch.trap.ring_creators import RingCreators
@@ -210,7 +210,7 @@ class Worker:
         self.decide = self.decisions.decide  # returns where a program's connect() goes
         host_resolvers = HostResolverAddresses(settings.upstreams)
         self.dns_interception = DnsInterception(self.table, settings.virtual_range, host_resolvers)
-        self.added_devices = AddedDevices(self.events, self.decisions, self.notices)
+        self.own_networks = OwnNetworks(self.events, self.decisions)
         self.blocked_hosts = BlockedHosts(self.table)  # the nodes that only the pod network reaches
         #: The extensions' `is_program_listener`.
         self.listener_checks: list[Callable[[int], bool]] = []
@@ -324,7 +324,7 @@ class Worker:
         self.port_claims.forget_program(program)
         self.ring_creators.pop(program.number, None)  # timers end those that remain
         self.udp_ports.forget_program(program)
-        self.added_devices.detach(program)
+        self.own_networks.detach(program)
         identity = program.identity
         if not any(other.identity.vip == identity.vip for other in self.programs.values()):
             self.source_ports.forget(identity.source4)

@@ -326,14 +326,28 @@ def test_a_name_below_our_domain_leads_to_its_owner_despite_a_neighbours_alias(d
 
 
 @pytest.mark.security
-def test_a_container_with_its_own_device_is_warned(docker: Machine) -> None:
+def test_a_container_follows_its_route_into_its_own_device(docker: Machine) -> None:
     options = "-d --name tunnelled --network shop -l appswitch.name=tunnelled --cap-add NET_ADMIN"
-    connect = f"docker exec tunnelled nc -w 1 {GATEWAY} 9 2>&1 || true"
     docker.sh(f"{RUN} {options} {BOX}")
+    connect = f"docker exec tunnelled probe ask tcp {GATEWAY} 9"
     try:
-        assert "network device" not in docker.sh(connect)
+        assert docker.sh(connect) == "ECONNREFUSED"
         inside = f"nsenter --net=/proc/{docker.sh('docker inspect -f {{.State.Pid}} tunnelled')}/ns/net"
         docker.sh(f"{inside} ip tuntap add vpn0 mode tun; {inside} ip link set vpn0 up")
-        assert "network device 'vpn0'" in docker.sh(connect)
+        assert docker.sh(connect) == "ECONNREFUSED"
+        docker.sh(f"{inside} ip route add {GATEWAY} dev vpn0; docker exec -d tunnelled nc {GATEWAY} 9")
+        docker.until(f"{inside} ss -Htn state syn-sent dst {GATEWAY}:9 | grep .")
     finally:
         docker.sh("docker rm -f tunnelled")
+
+
+@pytest.mark.security
+def test_a_privileged_container_does_not_escape_the_policy(docker: Machine) -> None:
+    (docker.folder / "walled.toml").write_text(rule("deny", "name = 'walled'"))
+    (docker.folder / "none.toml").write_text("default = 'group'")
+    docker.sh("appswitch policy apply walled.toml")
+    try:
+        assert "escape the policy" in docker.refusal(f"{RUN} --rm --name walled --cap-add NET_ADMIN {BOX} true")
+        assert "runs natively" in docker.sh(f"{RUN} --rm --name free --cap-add NET_ADMIN {BOX} true")
+    finally:
+        docker.sh("appswitch policy apply none.toml")

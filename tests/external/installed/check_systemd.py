@@ -115,15 +115,16 @@ def test_a_secure_cluster(system: System, appswitch_command: Callable[[modes.Per
 
 
 @pytest.mark.parametrize("user", ["root", "www-data"])
-def test_run_warns_of_restrictions_that_it_bypasses(system: System, user: str) -> None:
+def test_run_is_refused_where_it_would_bypass_restrictions(system: System, user: str) -> None:
     system("systemctl start appswitch; systemctl set-property --runtime test.slice IPAddressDeny=10.0.0.0/8")
 
     def run(setting: str, options: str = "") -> str:
         unit = f"systemd-run -qP --wait -p User={user} -p SupplementaryGroups=appswitch -p {setting}"
         return system(f"{unit} appswitch run --switch system {options} -- true 2>&1 | cat")
 
-    for setting in ("IPAddressDeny=any", "PrivateNetwork=yes", "RestrictNetworkInterfaces=lo"):
+    for setting in ("IPAddressDeny=any", "RestrictNetworkInterfaces=lo"):
         assert f"bypass {setting.partition('=')[0]}= of run-" in run(setting)
+    assert "needs the switch's network namespace" in run("PrivateNetwork=yes")
     assert "IPAddressDeny= of test.slice" in run("Slice=test.slice")
     assert run("IPAddressDeny=any", "--egress deny") == run("IPAccounting=yes") == ""
 

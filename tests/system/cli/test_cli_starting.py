@@ -188,14 +188,14 @@ def test_the_first_run_warns_that_logout_removes_the_run_directory(new_switch: N
 
 @as_root
 @pytest.mark.security
-def test_run_warns_that_the_units_address_filter_is_bypassed(
+def test_run_is_refused_in_a_unit_whose_address_filter_it_would_bypass(
     new_switch: NewSwitch, service: Path, public: Path
 ) -> None:
     (public / service.name).write_text("[Service]\nIPAddressDeny=any\n")
     switch = new_switch(env={"SYSTEMD_UNIT_PATH": str(public)})
     switch.up()
     with inside(service):
-        [line] = switch.check(["true"], status=0).stderr.splitlines()
+        [line] = switch.check(["true"], status=125).stderr.splitlines()
         assert switch.check(["true"], options=["--egress", "deny"], status=0).stderr == ""
     assert f"IPAddressDeny= of {service.name}" in line
     assert "--egress deny" in line

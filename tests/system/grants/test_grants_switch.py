@@ -76,15 +76,6 @@ def test_a_program_cannot_have_the_switch_undo_its_list(internet, client_on):
     assert (free.errno(call), client.errno(call)) == (None, "ENOENT")
 
 
-def test_a_list_is_refused_without_landlock(new_switch):
-    switch = new_switch(env={"APPSWITCH_WITHOUT": "landlock"})
-    switch.up()
-    refused = switch.check(["true"], options=["--egress-allow", "git.test"])
-    assert refused.returncode != 0
-    assert "--egress-allow cannot be enforced, because without Landlock" in refused.stderr
-    switch.check(["true"], options=["--egress-audit"], status=0)
-
-
 POLICY = (
     "default = 'deny'\n"
     + rule("deny", server="domain = 'shared.test'")

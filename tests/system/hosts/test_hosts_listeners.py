@@ -336,37 +336,15 @@ def test_a_dual_listener_on_lo_has_both_loopbacks_after_an_upgrade_and_a_restart
         assert server("l.getsockname()[0]") == "::"
 
 
-RESTRICTIONS = {
-    "IP_MINTTL": "l.setsockopt(IPPROTO_IP, 21, 2)",
-    "a socket filter": (
-        "code = ctypes.create_string_buffer(struct.pack('HBBI', 6, 0, 0, 0));"
-        "l.setsockopt(SOL_SOCKET, 26, struct.pack('HP', 1, ctypes.addressof(code)))"
-    ),
-    "a device other than lo": "l.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'as0')",
-}
-NEEDS_ROOT = pytest.mark.not_in("user", reason="newer kernels let only root attach a filter to a TCP socket")
-
-
 @pytest.mark.security
-@pytest.mark.parametrize(
-    ("restriction", "is_late"),
-    [
-        pytest.param(
-            restriction,
-            is_late,
-            id=f"{restriction}-{'after' if is_late else 'before'}_listen",
-            marks=[NEEDS_ROOT] if restriction == "a socket filter" and not is_late else [],
-        )
-        for restriction in RESTRICTIONS
-        for is_late in (False, True)
-    ],
-)
-def test_another_restriction_is_warned_of_and_stops_no_server(web, restriction, is_late):
-    site = web("same_host", "l.setsockopt(IPPROTO_IP, 21, 0)" if is_late else RESTRICTIONS[restriction])
+@pytest.mark.parametrize("is_late", [False, True], ids=["before_listen", "after_listen"])
+def test_the_switchs_device_is_warned_of_and_stops_no_server(web, is_late):
+    bind = "l.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'as0')"
+    site = web("same_host", "pass" if is_late else bind)
     if is_late:
         assert "keeps no client" not in site.server.program.errors()
-        site.server(RESTRICTIONS[restriction])
-    warning = f"appswitch: {restriction} on port 80 keeps no client from connecting"
+        site.server(bind)
+    warning = "appswitch: a listener's device other than lo keeps no client from connecting"
     wait_until(lambda: warning in site.server.program.errors(), lambda: str(site.server.program))
     assert site.connect("client") is None
     site.await_queued()

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.process.credentials import SocketOwner
 from appswitch.relay.egress.sockets import IDLE_TIMEOUT, EgressSocket, EgressSockets
 from appswitch.relay.recovery.kept_sockets import KeptSockets
 from appswitch.relay.udp.conntrack import capacity
@@ -53,7 +54,7 @@ class Bench:
         self.outlets.close(outlet)
 
     def open(self, port: int, uid: int = MYSELF.uid) -> EgressSocket:
-        program: Any = SimpleNamespace(namespace_id=0, id=1, max_segment=0, identity=SimpleNamespace(uid=uid))
+        program: Any = SimpleNamespace(namespace_id=0, id=1, max_segment=0, owner=SocketOwner(uid))
         program.open_outside = lambda create, _port: create()
         return self.outlets.get(program, SOURCE, port)
 

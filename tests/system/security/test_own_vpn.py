@@ -1,4 +1,4 @@
-"""A program that has added a network device, as a VPN does, is told that its TCP connections do not use it."""
+"""A program's TCP and lookups follow its own routes, and never skip its own firewall rules or the host's."""
 
 import os
 import signal
@@ -7,18 +7,21 @@ import subprocess
 import pytest
 
 from support import modes
-from support.internet import Internet, destinations
+from support.internet import RESOLVER, Internet, destinations
 from support.needs import need
-from support.program import wait_until
+from support.policies import apply, rule
+from support.program import DEADLINE, wait_until
+from support.switch import Switch
 from system.hosts.conftest import actor_file, actor_on
 
 __all__ = ["actor_file", "actor_on"]
 
 pytestmark = pytest.mark.slow
 
-SITE, SITE6, VPN_SERVER = "203.0.113.7", "2001:db8::7", "203.0.113.94"
-WARNING = "has added the network device"
-ADD = "ip tuntap add vpn0 mode tun; ip link set vpn0 up"
+SITE, SITE6, OTHER_SITE, VPN_SERVER = "203.0.113.7", "2001:db8::7", "203.0.113.8", "203.0.113.94"
+INSIDE, INSIDE6 = "10.8.0.2", "fd08::2"
+REFUSED = "has added firewall rules"
+CHAIN = "nft 'add table inet t; add chain inet t c {{ type filter hook {} priority 0; }}; add rule inet t c {}'"
 
 
 @pytest.fixture(scope="module")
@@ -27,85 +30,206 @@ def internet(appswitch_command):
         pytest.skip("hosts of a test's own need root")
     made = Internet(appswitch_command, mode=modes.MODES[0])
     try:
-        made[0].up("--workers", "1")
-        for address in (SITE, SITE6):
+        made[0].up("--workers", "1", "--socket-mode", "0666")
+        made.records["site.test"] = [SITE]
+        for address in (SITE, SITE6, OTHER_SITE):
             made.serve(address, 7)
         yield made
     finally:
         made.close()
 
 
-def shell(actor, script):
-    assert actor(f"__import__('os').system({script!r})") == 0
+@pytest.fixture
+def add_tunnel(internet):
+    """Return a function that gives a program the device `vpn0`, which leads to the outside past its host."""
+    added = []
+
+    def add(actor, *routes):
+        actor("None")  # once it answers, it has its namespace
+        internet.outside.ip_batch(
+            f"link add far up type veth peer name vpn0 netns {actor.pid}",
+            "address add 10.8.0.1/24 dev far",
+            "address add fd08::1/64 dev far nodad",
+        )
+        added.append(actor)
+        setup = ["link set vpn0 up", f"address add {INSIDE}/24 dev vpn0", f"address add {INSIDE6}/64 dev vpn0 nodad"]
+        setup += (f"route add {route} via {'fd08::1' if ':' in route else '10.8.0.1'}" for route in routes)
+        in_namespace(actor, "ip -batch -", "\n".join(setup))
+
+    yield add
+    if added:
+        subprocess.run([*internet.outside.enter(), "ip", "link", "delete", "far"], capture_output=True)
 
 
-def warnings_after_connect(actor, address=SITE, port=7):
-    actor(f"call('{address}', {port}).close()")
-    return actor.program.errors().count(WARNING)
+def in_namespace(actor, script, text=""):
+    actor("None")  # once it answers, it has its namespace
+    command = [need("nsenter"), f"--net=/proc/{actor.pid}/ns/net", "sh", "-ec", script]
+    subprocess.run(command, input=text, text=True, check=True, timeout=DEADLINE)
 
 
-@pytest.mark.parametrize(("address", "generator"), [(SITE, "seccomp"), (SITE6, "seccomp"), (SITE, "ptrace")])
-def test_the_next_outside_connect_warns_once_and_only_that_program(internet, actor_on, address, generator):
-    program, other = (actor_on(internet[0], options=[f"--generator={generator}"]) for _ in range(2))
-    program("listener = listen(80)")
-    assert [warnings_after_connect(program, address) for _ in range(3)] == [0] * 3  # the core repeats these
-    shell(program, ADD)
-    assert warnings_after_connect(program, "127.0.0.1", 80) == 0
-    assert warnings_after_connect(other, address) == 0
-    assert [warnings_after_connect(program, address) for _ in range(2)] == [1, 1]
-    assert f"'vpn0', but its TCP connections, such as this one to {address}," in program.program.errors()
+def source_of(actor, address=SITE, port=7):
+    """Return the address from which the program exchanges data with an echo server."""
+    actor(f"s = call('{address}', {port}); s.sendall(b'?'); assert s.recv(1) == b'?'")
+    return actor("s.getsockname()[0]")
 
 
-def test_devices_that_are_down_removed_or_the_switchs_own_give_no_warning(internet, actor_on):
+def error_of(actor, address=SITE):
+    return actor.errno(f"call('{address}', 7).close()")
+
+
+def sent_by_host(internet, action):
+    """Return the outside addresses that the host sends to during an action."""
+    with internet.capture() as packets:
+        action()
+        return destinations(packets())
+
+
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+def test_tcp_follows_the_routes_into_a_tunnel(internet, actor_on, add_tunnel, generator):
+    program = actor_on(internet[0], options=[f"--generator={generator}"])
+    before = [source_of(program, address) for address in (SITE, SITE, SITE6, SITE6)]  # the core repeats these
+    program("s.shutdown(SHUT_WR); s.recv(1); s.close()")
+    add_tunnel(program, SITE, SITE6)
+    sources = []
+    sites = (SITE, SITE6, f"::ffff:{SITE}", OTHER_SITE)
+    assert sent_by_host(internet, lambda: sources.extend(source_of(program, each) for each in sites)) == {OTHER_SITE}
+    assert sources == [INSIDE, INSIDE6, f"::ffff:{INSIDE}", before[0]]
+    assert program.errno(f"call('{SITE}', 8)") == "ECONNREFUSED"
+    program(f"s, _ = begin_call('{SITE}', 8); events(s)")
+    assert program.errno(f"s.connect(('{SITE}', 8))") == "ECONNREFUSED"
+    program(f"listener = listen(80); own = call('{INSIDE}', 80); take(listener)")
+    in_namespace(program, f"ip route replace prohibit {SITE}")
+    assert error_of(program) == "EACCES"
+    in_namespace(program, f"ip route delete {SITE}; ip link delete vpn0")
+    assert source_of(program) == before[0]
+    assert program.program.errors() == ""
+
+
+def test_routing_rules_and_a_sockets_own_choices_count(internet, actor_on, add_tunnel):
     program = actor_on(internet[0])
-    shell(program, f"{ADD}; ip link del vpn0; ip tuntap add idle0 mode tun; ip link set as0 txqueuelen 900")
-    shell(program, "ip link set lo mtu 60000; ip tuntap add as1 mode tun; ip link set as1 up")
-    assert warnings_after_connect(program) == 0
-    shell(program, "ip link set idle0 up")
-    assert warnings_after_connect(program) == 1
+    add_tunnel(program)
+    in_namespace(program, "ip route add default via 10.8.0.1 table 9; ip rule add not fwmark 9 table 9")
+    assert source_of(program) == INSIDE
+    for option in ("SO_MARK, 9", "SO_BINDTODEVICE, b'as0'"):
+        program(f"s = socket(); s.setsockopt(SOL_SOCKET, {option})")
+        assert sent_by_host(internet, lambda: program(f"s.connect(('{SITE}', 7))")) == {SITE}
+    program("l = socket(); l.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'vpn0')")
+    assert program.errno("l.listen()") == "ENOTSUP"
 
 
-def test_a_new_worker_finds_a_device_that_was_added_earlier(internet, actor_on):
+def test_a_delayed_connect_takes_the_tunnel_and_a_policy_cuts_it(internet, actor_on, add_tunnel):
+    host = internet[0]
+    program = actor_on(host, "late")
+    add_tunnel(program, SITE)
+    assert source_of(program) == INSIDE
+    program("first = s")
+    host.cli("fault", "add", "--from", "late", "--to", f"{SITE}:7", "--connect-delay", "10ms", "--first", "1")
+    assert sent_by_host(internet, lambda: source_of(program)) == set()
+    apply(host, rule("deny", "name = 'late'", "outside = true"), "--cut")
+    try:
+        assert program.errno("first.sendall(b'?'); first.recv(1)") == "ECONNRESET"
+        assert error_of(program) == "EACCES"
+    finally:
+        apply(host, "default = 'group'")
+
+
+def test_lookups_follow_the_routes_to_their_resolver(internet, actor_on, add_tunnel):
+    program = actor_on(internet[0], "asker")
+    look_up = "assert gethostbyname('site.test.') == '203.0.113.7'"
+    over_tcp = f"s = call('{RESOLVER}', 53); assert s.getsockname()[0] == '{INSIDE}'"
+    add_tunnel(program, SITE)
+    assert sent_by_host(internet, lambda: program(look_up)) == {RESOLVER}
+    in_namespace(program, "ip route add 0.0.0.0/1 via 10.8.0.1; ip route add 128.0.0.0/1 via 10.8.0.1")
+    assert sent_by_host(internet, lambda: [program(look_up), program(over_tcp)]) == set()
+    assert program("gethostbyname('asker')").startswith("100.")
+    in_namespace(program, f"ip route add prohibit {RESOLVER}")
+    assert sent_by_host(internet, lambda: program("outcome_of(lambda: gethostbyname('site.test.'))")) == set()
+
+
+def test_firewall_rules_hold_in_the_tunnel_and_refuse_the_rest(internet, actor_on, add_tunnel):
     program, other = (actor_on(internet[0]) for _ in range(2))
-    assert warnings_after_connect(other) == 0
-    shell(program, ADD)
-    internet[0].up("--upgrade")
-    assert (warnings_after_connect(program), warnings_after_connect(other)) == (1, 0)
+    assert [error_of(program) for _ in range(2)] == [None] * 2
+    for harmless in (("forward", "drop"), ("output", "counter accept"), ("output", "udp dport 9 drop")):
+        in_namespace(program, CHAIN.format(*harmless))
+        assert error_of(program) is None
+        in_namespace(program, "nft flush ruleset")
+    reject = CHAIN.format("output", f"ip daddr {SITE} reject with tcp reset")
+    assert program(f"__import__('os').system({reject!r})") == 0
+    assert [error_of(program, each) for each in (SITE, SITE6, OTHER_SITE)] == ["EACCES"] * 3
+    assert program.errno(f"call('{RESOLVER}', 53)") == "EACCES"
+    assert program.program.errors().count(REFUSED) == 1
+    assert error_of(other) is None
+    add_tunnel(program, SITE, OTHER_SITE)
+    assert (error_of(program), source_of(program, OTHER_SITE)) == ("ECONNREFUSED", INSIDE)
+    in_namespace(program, "nft flush ruleset")
+    assert error_of(program, SITE6) is None
 
 
-def test_a_device_is_found_although_its_report_was_lost(internet, actor_on):
+def test_a_user_who_is_root_in_the_namespace_keeps_the_rules_too(appswitch_command, python, far_canary):
+    connect = f"import socket; print(socket.socket().connect_ex({(far_canary.words[0], int(far_canary.words[1]))}))"
+    script = f'{python} -S -c "{connect}"'
+    switch = Switch(modes.MODES[1], appswitch_command)
+    try:
+        switch.up()
+        line = switch.command_line(["sh", "-c", f"{script}; {CHAIN.format('output', 'drop')}; {script}"])
+        program = switch.start([need("unshare"), "--map-root-user", *line], "mapped", modes.ORDINARY)
+        assert (program.wait(), program.output().split()) == (0, ["0", "13"]), program.errors()
+    finally:
+        switch.close()
+
+
+def test_a_new_worker_finds_earlier_routes_and_one_whose_report_was_lost(internet, actor_on):
     program = actor_on(internet[0])
-    assert warnings_after_connect(program) == 0
+    in_namespace(program, f"ip route add unreachable {SITE}")
+    internet[0].up("--upgrade")
+    assert (error_of(program), error_of(program, SITE6), error_of(program, SITE6)) == ("EHOSTUNREACH", None, None)
     worker = os.pidfd_open(internet[0].role("worker-0"))
     changes = "".join(f"link set as0 mtu {60000 + number}\n" for number in range(500))
-    namespace = ["nsenter", f"--net=/proc/{program.pid}/ns/net"]
     signal.pidfd_send_signal(worker, signal.SIGSTOP)
     try:
-        subprocess.run([*namespace, "sh", "-ec", f"ip -batch -; {ADD}"], input=changes, text=True, check=True)
+        in_namespace(program, f"ip -batch -; ip route add prohibit {SITE6}", changes)
     finally:
         signal.pidfd_send_signal(worker, signal.SIGCONT)
         os.close(worker)
-    wait_until(lambda: warnings_after_connect(program), lambda: "the warning")
+    assert error_of(program, SITE6) == "EACCES"
+
+
+@pytest.mark.parametrize("options", [["--user", "0:4711"], ["--user", "65534:4711"]], ids=["root", "user"])
+def test_the_hosts_rules_by_group_see_the_programs_group(internet, actor_on, options):
+    host = internet[0]
+    program, other = actor_on(host, options=options), actor_on(host)
+    host.namespace.do("sh", "-c", CHAIN.format("output", "meta skgid 4711 th dport 7 reject"))
+    try:
+        datagram = f"s = socket(AF_INET, SOCK_DGRAM); s.settimeout(TIMEOUT); s.connect(('{SITE}', 7)); s.send(b'?')"
+        assert [error_of(program) for _ in range(2)] == ["ECONNREFUSED"] * 2
+        assert program.errno(f"call('{SITE}', 7, bind=('', 0))") == "ECONNREFUSED"  # the core leaves this to Python
+        assert program.errno(f"{datagram}; s.recv(1)") is not None
+        assert (error_of(other), other.errno(f"{datagram}; s.recv(1)")) == (None, None)
+    finally:
+        host.namespace.do("nft", "delete", "table", "inet", "t")
+
+
+def test_run_is_refused_in_another_network_namespace(internet):
+    host = internet[0]
+    for options in ([], ["--generator=ptrace"]):  # the launcher starts only the first
+        program = host.start(
+            [need("unshare"), "--net", *host.command_line(["true"], options=options)], "run", modes.MYSELF
+        )
+        assert (program.wait(), "needs the switch's network namespace" in program.errors()) == (125, True)
 
 
 def test_openvpn(internet, actor_on):
     openvpn, host = need("openvpn"), internet[0]
     common = [openvpn, "--dev", "tun", "--cipher", "none", "--auth", "none", "--disable-dco"]
     internet.add_address(VPN_SERVER)
-    server_command = [*internet.outside.enter(), *common, "--local", VPN_SERVER, "--ifconfig", "10.8.0.1", "10.8.0.2"]
-    client = [*common, "--remote", VPN_SERVER, "--nobind", "--ifconfig", "10.8.0.2", "10.8.0.1", "--route", SITE]
+    server_command = [*internet.outside.enter(), *common, "--local", VPN_SERVER, "--ifconfig", "10.9.0.1", "10.9.0.2"]
+    client = [*common, "--remote", VPN_SERVER, "--nobind", "--ifconfig", "10.9.0.2", "10.9.0.1", "--route", SITE]
     with subprocess.Popen(server_command, stdout=subprocess.DEVNULL) as server:
         try:
             program = actor_on(host)
-            assert warnings_after_connect(program) == 0
             program(f"import subprocess; vpn = subprocess.Popen({[*client, '--ping', '1']}, stdout=2)")
             wait_until(lambda: "Initialization Sequence Completed" in program.program.errors(), lambda: str(program))
-            with internet.capture() as packets:
-                program(f"s = socket(AF_INET, SOCK_DGRAM); s.settimeout(TIMEOUT); s.sendto(b'?', ('{SITE}', 7))")
-                assert program("len(s.recv(9))") == 1
-                assert SITE not in destinations(packets()), "UDP takes the tunnel"
-                assert warnings_after_connect(program) == 1
-                assert SITE in destinations(packets()), "TCP does not, so the warning is true"
+            assert sent_by_host(internet, lambda: source_of(program)) == {VPN_SERVER}
             program("vpn.terminate(); vpn.wait()")
         finally:
             server.terminate()

@@ -93,20 +93,21 @@ def test_layers_with_different_rights_add_up(actor):
     assert set(after(prepared(actor()), *layers, "denied_calls()")) == set().union(*DENIED.values())
 
 
-def test_an_unknown_right_gives_one_warning(new_switch, python, actor_file):
+def test_an_unknown_right_is_refused(new_switch, python, actor_file):
     known = {"linux.isolation.landlock_probe.KNOWN_RIGHTS": landlock.ACCESS_NET_CONNECT_TCP}
     site = actor_file.with_name("fewer-rights")
     site.mkdir(exist_ok=True)
     switch = new_switch(env=environment_with(site, known))
     switch.up()
 
-    def count_warnings(step):
-        code = "\n".join([source("own_landlock"), step, step])
-        return switch.check([python, "-S", "-c", code], status=0).stderr.count("AppSwitch does not know")
+    def try_rights(rights):
+        create = f"print(_libc.syscall(444, struct.pack('QQ', 0, {rights}), 16, 0, 0) >= 0)"
+        done = switch.check([python, "-S", "-c", "\n".join([source("own_landlock"), create, create])], status=0)
+        return done.stdout.split(), done.stderr.count("AppSwitch does not know")
 
-    assert count_warnings("restrict(ports=[], rights=BIND_TCP)") == 1
-    assert count_warnings("restrict(ports=[], files=True)") == 0
-    assert count_warnings("assert _libc.syscall(444, struct.pack('QQ', 0, 1 << 60), 16, 0, 0) < 0") == 0
+    assert try_rights("BIND_TCP") == (["False"] * 2, 1)
+    assert try_rights("CONNECT_TCP") == (["True"] * 2, 0)
+    assert try_rights("1 << 60") == (["False"] * 2, 0)
 
 
 def test_rules_survive_an_upgrade_from_the_previous_release(mode, appswitch_command, public, actor_file, python):
@@ -131,12 +132,12 @@ def test_other_threads_are_spared(actor):
     assert program("[*seen, open_ports()]") == [[], ALL]
 
 
-def test_rules_that_cannot_be_enforced_are_reported(shared, python):
-    code = f"{source('own_landlock')}\nrestrict(ports=[])\nrestrict(ports=[])"
+def test_rules_that_cannot_be_enforced_are_refused(shared, python):
+    code = f"{source('own_landlock')}\nrestrict(files=True)\nprint('files')\nrestrict(ports=[])\nprint('ports')"
     line = [need("prlimit"), "--locks=10", *shared.command_line([python, "-S", "-c", code])]
     program = shared.start(line, "limited", shared.mode.program_owner)
-    assert program.wait() == 0
-    assert program.errors().count("own Landlock rules for TCP and UDP are not enforced") == 1
+    assert (program.wait(), program.output()) == (1, "files\n")
+    assert "own Landlock rules for TCP and UDP are refused" in program.errors()
 
 
 def test_rules_survive_the_switchs_processes(switch, own_actor):

@@ -169,7 +169,7 @@ def test_without_the_option_the_fixture_works_from_outside(project: Project) -> 
         (["-o", "appswitch_host_ports=x"], {}, "takes ports from 1 to 65535"),
         (["-o", "appswitch_allow='a"], {}, "has an unclosed quote"),
         ([], {"APPSWITCH_RANGE": "x"}, "the private switch cannot start"),
-        ([], {"APPSWITCH_WITHOUT": "landlock"}, "Landlock"),
+        ([], {"APPSWITCH_WITHOUT": "landlock,socket-guard"}, "Landlock"),
         (["-p", "xdist", "-n", "1"], {"APPSWITCH_RANGE": "x"}, "a worker could not start"),
     ],
 )

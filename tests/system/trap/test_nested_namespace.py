@@ -15,7 +15,7 @@ from support.switch import Switch
 pytestmark = pytest.mark.slow
 
 FILES = ("listeners.py", "connecting.py", "interrupted.py", "settings.py", "streams.py", "differences.py")
-OF_TRAPS = ("accept_with_timeout_and_restart", "other_calls_are_interrupted", "a_program_that_shares_out")
+OF_TRAPS = ("accept_with_timeout_and_restart", "other_calls_are_interrupted")
 """What differs wherever a call is trapped (docs/reference/differences.md)."""
 
 

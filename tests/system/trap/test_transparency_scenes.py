@@ -69,7 +69,6 @@ DIFFERENCES = {
     "connect_waiting_for_a_listener_that_closes": "Connection reset by peer",
     "listener_read_and_written": ["EINVAL", "ENOTCONN"],
     "bytes_that_are_left": ["ENOPROTOOPT", []],
-    "a_program_that_shares_out": ["ENOPROTOOPT", "ENOPROTOOPT"],
     "accept_with_timeout_and_restart": "fd",
     "other_calls_are_interrupted": True,
 }

@@ -43,10 +43,11 @@ def test_the_kernel_generator_is_refused():
 def test_only_the_cgroup_hook_replaces_landlock(monkeypatch):
     monkeypatch.setattr(confinement.landlock, "abi", lambda: 3)
     listed = ProgramOptions(egress_allow="a.test")
-    confinement.check_enforceable(listed, CONTAINER._replace(guarded=True))
-    for container in (None, CONTAINER):
+    confinement.check_enforceable(listed, CONTAINER._replace(guarded=True), lambda: "there is no hook")
+    confinement.check_enforceable(listed, None, lambda: "")
+    for container, gap in ((None, "there is no hook"), (CONTAINER, "")):
         with pytest.raises(Refusal, match="without Landlock"):
-            confinement.check_enforceable(listed, container)
+            confinement.check_enforceable(listed, container, lambda gap=gap: gap)
 
 
 def test_a_container_with_a_list_sets_no_rules_and_never_runs_natively():

@@ -1,6 +1,6 @@
 """Works in another namespace temporarily (setns(2)). Sockets that are opened there stay in that namespace.
 
-The context managers move this thread, and need root. `socket_beside` also serves the user who owns the namespace.
+The context managers move this thread, and need root. `call_beside` also serves the user who owns the namespace.
 """
 
 import errno
@@ -15,7 +15,7 @@ from appswitch.linux.process import child
 from appswitch.linux.process.capabilities import NS_GET_USERNS, SIOCGSKNS
 
 _TUNGETDEVNETNS = 0x54E3
-#: Seconds for the child of `socket_beside`, which a process in that namespace may stop.
+#: Seconds for the child of `call_beside`, which a process in that namespace may stop.
 _CHILD_TIMEOUT = 30.0
 
 
@@ -36,33 +36,40 @@ def of_tun(fd: int) -> AbstractContextManager[None]:
 
 
 def socket_beside(fd: int, family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:
-    """Return a new socket in the network namespace of the socket `fd`. Raises OSError.
+    """Return a new socket in the network namespace of the socket `fd`. Raises OSError."""
+    [created] = call_beside(fd, lambda: child.ChildResult(fds=[socket.socket(family, kind, protocol).detach()])).fds
+    return socket.socket(fileno=created)
 
-    For an ordinary user, a child process creates it. That must first enter the user namespace, and could not return.
+
+def call_beside(fd: int, work: child.Work) -> child.ChildResult:
+    """Return the result of `work` in the network namespace of the socket `fd`. Raises OSError.
+
+    For an ordinary user, a child process does the work. That must first enter the user namespace, and could not return.
     """
     if _can_return():
         with of_socket(fd):
-            return socket.socket(family, kind, protocol)
+            return work()
 
-    def create() -> child.ChildResult:
+    def enter_and_work() -> child.ChildResult:
         try:
             try:
                 os.setns(network)
             except PermissionError:
                 os.setns(fcntl.ioctl(network, NS_GET_USERNS))
                 os.setns(network)
-            return child.ChildResult(fds=[socket.socket(family, kind, protocol).detach()])
+            data, fds = work()
         except OSError as error:
-            return child.ChildResult(str(error).encode())
+            return child.ChildResult(bytes([error.errno or errno.EIO]))
+        return child.ChildResult(b"\0" + data, fds)
 
     with libc.closing_fd(fcntl.ioctl(fd, SIOCGSKNS)) as network:
         try:
-            cause, fds = child.run("the child process", create, _CHILD_TIMEOUT)
+            data, fds = child.run("the child process", enter_and_work, _CHILD_TIMEOUT)
         except child.ChildFailed as failure:
-            cause, fds = failure.description.encode(), ()
-    if not fds:
-        raise OSError(errno.EPERM, f"cannot create a socket in another network namespace ({cause.decode()})")
-    return socket.socket(fileno=fds[0])
+            raise OSError(errno.ECHILD, f"cannot work in another network namespace ({failure.description})") from None
+    if code := data[0]:
+        raise OSError(code, f"cannot work in another network namespace ({os.strerror(code)})")
+    return child.ChildResult(data[1:], fds)
 
 
 def _can_return() -> bool:

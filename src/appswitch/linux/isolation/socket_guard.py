@@ -3,6 +3,7 @@
 A program that wins a race can make the kernel run its connect() on such a socket, which belongs to the host's or an
 engine's network. Landlock prevents that, but also hides the processes of one container from each other. A cgroup hook
 follows the socket instead of its holder, so a hook on the switch's own control group does the same and nothing else.
+It also stands in for Landlock on a kernel that lacks that (`switch/enforcement.py`).
 """
 
 import errno

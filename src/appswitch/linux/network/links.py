@@ -107,23 +107,9 @@ def watch() -> socket.socket:
     return sock
 
 
-def report_all(sock: socket.socket) -> None:
-    """Have the kernel report each device on a socket of `watch`, as if it had changed."""
-    sock.send(netlink.datagram([(RTM_GETLINK, frames.DUMP, bytes(_IFINFOMSG.size))]))
-
-
 def changes(fd: int) -> list[tuple[int, bool]] | None:
     """Return the index of each device that has changed, and whether it was up. None means that some were lost."""
-    devices = reported_states(fd)
-    return None if devices is None else [(device.ifindex, device.is_up) for device in devices]
-
-
-def reported_states(fd: int) -> list[DeviceState] | None:
-    """Return the states that wait on a socket of `watch`, in order, or None if some were lost.
-
-    The kernel sets a device down before it removes it.
-    """
-    found: list[DeviceState] = []
+    found: list[tuple[int, bool]] = []
     is_complete = True
     while True:
         try:
@@ -133,7 +119,8 @@ def reported_states(fd: int) -> list[DeviceState] | None:
                 return found if is_complete else None
             is_complete = False
             continue
-        found += (_parse(body) for kind, _, body in frames.messages(data) if kind in (RTM_NEWLINK, _RTM_DELLINK))
+        devices = (_parse(body) for kind, _, body in frames.messages(data) if kind in (RTM_NEWLINK, _RTM_DELLINK))
+        found += ((device.ifindex, device.is_up) for device in devices)
 
 
 def set_down(device: DeviceState) -> None:

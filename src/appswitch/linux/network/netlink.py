@@ -237,6 +237,13 @@ def default_route_message(index: int, family: int, source: str = "") -> Message:
     return RTM_NEWROUTE, CREATE, body
 
 
+def pinned_route_message(index: int, address: str, source: str) -> Message:
+    """Build a request that routes an IPv4 address through a device, ahead of the main table and of a VPN's rules."""
+    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, RT_TABLE_LOCAL, RTPROT_BOOT, RT_SCOPE_LINK, RTN_UNICAST, 0)
+    body += attribute(RTA_DST, socket.inet_aton(address)) + attribute(RTA_OIF, struct.pack("=I", index))
+    return RTM_NEWROUTE, CREATE, body + attribute(RTA_PREFSRC, socket.inet_aton(source))
+
+
 def gateway_message(index: int, gateway: str) -> Message:
     """Build a request that replaces the IPv4 default route with one through this gateway, or through none if ""."""
     if not gateway:

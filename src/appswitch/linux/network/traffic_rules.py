@@ -93,6 +93,13 @@ def no_default_route() -> list[Message]:
     return [(RTM_NEWROUTE, _PREPEND, RTMSG.pack(socket.AF_INET, 0, 0, 0, RT_TABLE_MAIN, RTPROT_BOOT, 0, RTN_THROW, 0))]
 
 
+def rerouted_families() -> set[int]:
+    """Return the families in which the current namespace has an added route, or no default route. Raises OSError."""
+    routes = [(header, fields) for header, fields in _routes() if header[5] != _RTPROT_KERNEL]
+    added = {header[0] for header, fields in routes if not is_switchs(header, fields)}
+    return added | {socket.AF_INET, socket.AF_INET6} - {header[0] for header, _ in routes if not header[1]}
+
+
 def has_switchs_default_route() -> bool:
     """Return whether the first IPv4 default route of the current namespace is the switch's. Raises OSError."""
     return next((is_switchs(*route) for route in _routes() if route[0][:2] == (socket.AF_INET, 0)), False)

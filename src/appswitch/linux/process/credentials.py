@@ -25,6 +25,13 @@ class Credentials(NamedTuple):
     groups: list[int]
 
 
+class SocketOwner(NamedTuple):
+    """The user and the group that a firewall's rules by owner see. A `gid` of None is this process's."""
+
+    uid: int
+    gid: int | None = None
+
+
 def of_thread(tid: int) -> Credentials:
     """Return a thread's effective credentials, as this process's user namespace sees them. Raises OSError."""
     with open(f"/proc/{tid}/status", "rb") as file:
@@ -50,21 +57,23 @@ def forbid_tracing() -> None:
     libc.call("prctl", _PR_SET_DUMPABLE, 0, 0, 0, 0)
 
 
-def create_as[T](uid: int | None, create: Callable[[], T]) -> T:
-    """Call `create`, so that its new socket belongs to `uid` if this process may do that. Raises what `create` raises.
+def create_as[T](owner: SocketOwner | None, create: Callable[[], T]) -> T:
+    """Call `create`, so that its new socket belongs to `owner` if this process may do that. Raises what that raises.
 
-    A firewall's rules by owner match the file system user ID at a socket's creation, and ignore a later fchown().
+    A firewall's rules by owner match the file system IDs at a socket's creation, and ignore a later fchown().
     """
-    if uid is None or uid == os.geteuid():
+    if owner is None or (owner.uid == os.geteuid() and owner.gid in (None, os.getegid())):
         return create()
     death_signal, parent = ctypes.create_string_buffer(4), os.getppid()
     libc.call("prctl", _PR_GET_PDEATHSIG, death_signal, 0, 0, 0)
     dumpable = libc.call("prctl", _PR_GET_DUMPABLE, 0, 0, 0, 0)
-    previous = libc.call("setfsuid", uid)
+    previous_gid = libc.call("setfsgid", os.getegid() if owner.gid is None else owner.gid)
+    previous_uid = libc.call("setfsuid", owner.uid)
     try:
         return create()
     finally:
-        libc.call("setfsuid", previous)
+        libc.call("setfsuid", previous_uid)
+        libc.call("setfsgid", previous_gid)
         if dumpable == 1:  # a change of credentials clears this flag, and the signal for the parent's death
             libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)
         if number := int.from_bytes(death_signal.raw, sys.byteorder):

@@ -196,6 +196,12 @@ def login_uid(pid: int) -> int | None:
     return int(text) if text.isdigit() and int(text) != _NO_LOGIN else None
 
 
+def user_mapped_to_root(pid: int) -> int | None:
+    """Return the user who is root in a process's user namespace, if there is one."""
+    ranges = map(str.split, read_text(f"/proc/{pid}/uid_map").splitlines())
+    return next((int(outside) for inside, outside, _ in ranges if inside == "0"), None)
+
+
 def status(thread: int) -> dict[str, str]:
     """Return the fields of /proc/TID/status. Raises OSError if the thread has exited."""
     with open(f"/proc/{thread}/status", "rb") as file:

@@ -10,10 +10,9 @@ listener which has been held since its queue was last empty.
 
 from socket import AF_INET6, IPPROTO_IP, IPPROTO_IPV6, SO_DOMAIN, SOL_SOCKET
 
-from appswitch.linux.sockets.sockopt import IP_MINTTL
+from appswitch.linux.sockets.sockopt import IP_MINTTL, IPV6_MINHOPCOUNT
 from appswitch.linux.sockets.view import view
 
-_IPV6_MINHOPCOUNT = 73  # linux/in6.h
 _MAX_TTL = 255
 
 
@@ -22,7 +21,7 @@ def set_held(fd: int, should_hold: bool) -> None:
     sock = view(fd)
     options = [(IPPROTO_IP, IP_MINTTL)]
     if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6:
-        options.append((IPPROTO_IPV6, _IPV6_MINHOPCOUNT))
+        options.append((IPPROTO_IPV6, IPV6_MINHOPCOUNT))
     # `is_held` reads only the first, so no socket may inherit the second alone.
     for level, name in options if should_hold else reversed(options):
         sock.setsockopt(level, name, _MAX_TTL if should_hold else 0)

@@ -6,7 +6,7 @@ One that is missing here, because the kernel is newer, is passed to accepted soc
 """
 
 from enum import Flag, auto
-from errno import ENOENT, ENOPROTOOPT, EPERM
+from errno import EINVAL, ENOENT, ENOPROTOOPT, EPERM
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
@@ -16,7 +16,7 @@ class Trait(Flag):
     ACTS = auto()
     #: Accepted sockets inherit it from the kernel's listener, and from ours unless it has a `difference`.
     PASSED = auto()
-    #: It restricts who may connect. The switch cannot enforce that, and warns.
+    #: It restricts who may connect. The switch cannot enforce that, and fails a call instead.
     RESTRICTS = auto()
     #: A Unix socket supports it, so it is not emulated. Setting it is trapped, so that the worker can copy it.
     ON_UNIX = auto()
@@ -37,15 +37,15 @@ class ListenerOption(NamedTuple):
     refusal: int = 0
 
 
-_UNENFORCED = "It keeps no client out. The switch warns of that, unless the call fails."
-_AFTER_ACCEPT = "It applies to a connection only after `accept()`, and the switch warns of that."
+_UNENFORCED = "It gives `ENOPROTOOPT`, unless its value admits everybody, because the switch cannot enforce it."
+_HOP_LIMIT = "A value above 1 fails `listen()` with `EOPNOTSUPP`, and afterwards gives `ENOPROTOOPT`."
 _DEVICE = (
     "With `lo`, the listener is one on loopback. Another of the program's devices, such as `as0`, keeps no client out, "
-    "and the switch warns of that. The host's devices, such as `eth0`, give `ENODEV`. "
-    "Accepted sockets are not bound to the device."
+    "and the switch warns of that. One that the program has added gives `EOPNOTSUPP`, and the host's devices, such as "
+    "`eth0`, give `ENODEV`. Accepted sockets are not bound to the device."
 )
 _NOT_PASSED = "Accepted sockets do not inherit it."
-_BALANCED = "It has no effect, or gives `ENOPROTOOPT`, because the switch balances clients between listeners."
+_BALANCED = "It has no effect, because the switch balances clients between listeners."
 _FOR_DATAGRAMS = "It gives `EOPNOTSUPP` after `listen()`, and accepted sockets do not inherit it."
 _NO_FAST_OPEN = "It has no effect: a client's data arrives after the handshake."
 _OWN_VALUE = "An accepted socket may report another value."
@@ -104,8 +104,8 @@ OPTIONS: dict[int, tuple[ListenerOption, ...]] = {
         ListenerOption("SO_BPF_EXTENSIONS", 48),
         ListenerOption("SO_INCOMING_CPU", 49, difference=_BALANCED),
         ListenerOption("SO_ATTACH_BPF", 50, PASSED | RESTRICTS, _UNENFORCED),
-        ListenerOption("SO_ATTACH_REUSEPORT_CBPF", 51, difference=_BALANCED, refusal=ENOPROTOOPT),
-        ListenerOption("SO_ATTACH_REUSEPORT_EBPF", 52, difference=_BALANCED, refusal=ENOPROTOOPT),
+        ListenerOption("SO_ATTACH_REUSEPORT_CBPF", 51, difference=_BALANCED, refusal=EINVAL),
+        ListenerOption("SO_ATTACH_REUSEPORT_EBPF", 52, difference=_BALANCED, refusal=EINVAL),
         ListenerOption("SO_CNX_ADVICE", 53),
         ListenerOption("SO_MEMINFO", 55),
         ListenerOption("SO_INCOMING_NAPI_ID", 56),
@@ -158,7 +158,7 @@ OPTIONS: dict[int, tuple[ListenerOption, ...]] = {
         ListenerOption("IP_PASSSEC", 18, PASSED),
         ListenerOption("IP_TRANSPARENT", 19, PASSED),
         ListenerOption("IP_ORIGDSTADDR", 20, PASSED),
-        ListenerOption("IP_MINTTL", 21, PASSED | RESTRICTS, _AFTER_ACCEPT),
+        ListenerOption("IP_MINTTL", 21, PASSED | RESTRICTS, _HOP_LIMIT),
         ListenerOption("IP_NODEFRAG", 22),
         ListenerOption("IP_CHECKSUM", 23, PASSED),
         ListenerOption("IP_BIND_ADDRESS_NO_PORT", 24, PASSED),
@@ -238,7 +238,7 @@ OPTIONS: dict[int, tuple[ListenerOption, ...]] = {
         ListenerOption("IPV6_TCLASS", 67, PASSED),
         ListenerOption("IPV6_AUTOFLOWLABEL", 70, PASSED),
         ListenerOption("IPV6_ADDR_PREFERENCES", 72, PASSED),
-        ListenerOption("IPV6_MINHOPCOUNT", 73, PASSED | RESTRICTS, _AFTER_ACCEPT),
+        ListenerOption("IPV6_MINHOPCOUNT", 73, PASSED | RESTRICTS, _HOP_LIMIT),
         ListenerOption("IPV6_ORIGDSTADDR", 74, PASSED),
         ListenerOption("IPV6_TRANSPARENT", 75, PASSED),
         ListenerOption("IPV6_UNICAST_IF", 76, PASSED),

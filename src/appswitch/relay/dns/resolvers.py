@@ -20,6 +20,7 @@ from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
 from appswitch.model.routing.results import Deny
+from appswitch.relay.dns.own_tunnels import OwnTunnels
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.program import RelayProgram
 
@@ -41,6 +42,7 @@ class Resolvers:
         self._loop = loop
         self._stats = stats
         self._host_forwarder = host_forwarder
+        self.own_tunnels = OwnTunnels(loop, stats, host_forwarder)
         self._container_forwarders: dict[int, tuple[list[str], Forwarder]] = {}
         #: The forwarders that may have queries in flight. A forwarder's length is their number.
         self._busy: set[Forwarder] = set()
@@ -96,6 +98,14 @@ class Resolvers:
         deliver: OnAnswer,
         servers: resolv_conf.ResolvConf | None = None,
     ) -> None:
+        try:
+            if self.own_tunnels.has_routes(program_id):
+                by_gateway = self._gateways is not None and forwarder is self._gateway_forwarder
+                diverted = self.own_tunnels.divert(program_id, servers or forwarder.resolvers(), by_gateway=by_gateway)
+                forwarder, servers = diverted or (forwarder, servers)
+        except OSError:  # the program's routes are unknown, or leave it no resolver
+            deliver(dns.error(query, dns.SERVFAIL))
+            return
         self._busy = {*filter(len, self._busy), forwarder}
         forwarder.submit(query, program_id, over_tcp, deliver, servers)
 
@@ -141,6 +151,7 @@ class Resolvers:
 
     def forget(self, program_id: int) -> None:
         self._container_forwarders.pop(program_id, None)
+        self.own_tunnels.forget(program_id)
         for forwarder in self._busy:
             forwarder.forget(program_id)
         self._busy = set(filter(len, self._busy))

@@ -127,7 +127,7 @@ class EgressSockets:
     def get(self, program: RelayProgram, source: bytes, port: int, host_port: int = 0) -> EgressSocket:
         """Return the egress socket for the program's address and port, creating it if needed. Raises OSError.
 
-        The socket is owned by the program's user, so that the host's firewall rules for that user apply. A new one
+        The socket has the program's user and group, so that the host's firewall rules for those apply. A new one
         gets `host_port` if that is free.
         """
         sockets = self._by_program[program.id]
@@ -155,9 +155,8 @@ class EgressSockets:
 
     def _open_socket(self, program: RelayProgram, v4: bool, own_port: int, port: int) -> _socket.socket:
         """Return a new socket for the program's `own_port`, at `port` or else at any. Raises OSError."""
-        assert program.identity is not None
-        uid = None if program.namespace_id else program.identity.uid
-        sock = program.open_outside(partial(_new_socket, v4, uid), own_port)
+        owner = None if program.namespace_id else program.owner
+        sock = program.open_outside(partial(_new_socket, v4, owner), own_port)
         try:
             try:
                 self._kept.bind(sock, port, program.namespace_id)
@@ -295,9 +294,9 @@ class EgressSockets:
             self._on_expire(egress)
 
 
-def _new_socket(v4: bool, uid: int | None) -> _socket.socket:
+def _new_socket(v4: bool, owner: credentials.SocketOwner | None) -> _socket.socket:
     family = socket.AF_INET if v4 else socket.AF_INET6
-    sock = credentials.create_as(uid, partial(_socket.socket, family, _SOCKET_TYPE))
+    sock = credentials.create_as(owner, partial(_socket.socket, family, _SOCKET_TYPE))
     try:
         icmp_errors.receive_errors(sock)
         if not v4:

@@ -170,12 +170,11 @@ def _new_socket(program: RelayProgram, protocol: int) -> socket.socket:
     if program.engine_socket is not None:
         with program.outer_network():
             return create(socket.SOCK_RAW)
-    uid = program.caller.identity.uid
     with suppress(PermissionError):
-        return credentials.create_as(uid, partial(create, socket.SOCK_DGRAM))
-    if uid == 0:
+        return credentials.create_as(program.owner, partial(create, socket.SOCK_DGRAM))
+    if program.owner.uid == 0:
         with suppress(PermissionError):
-            return create(socket.SOCK_RAW)
+            return credentials.create_as(program.owner, partial(create, socket.SOCK_RAW))
     raise IcmpSocketsForbidden
 
 

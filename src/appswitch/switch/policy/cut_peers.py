@@ -100,7 +100,7 @@ class PeerResolver:
         return redirects.server_address(self._table, self._entries[end.program].identity, address), port
 
     def _leads_outside(self, end: SocketRecord) -> bool:
-        """Return whether a client reaches an outside address through a gateway or this host's gateway process."""
+        """Return whether a client reaches an outside address through a gateway, the gateway process or its VPN."""
         # An address of a container would be a detour to a virtual IP.
         return end.leads_outside and not self._table.engine_namespaces.under(end.peer[0])
 
@@ -130,8 +130,7 @@ class PeerResolver:
     def _by_virtual_ip(self, end: SocketRecord, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
         """Return the possible peers of a connection that does not use a container engine's address."""
         vip = self._vip_for(end, self._peer_of(end)[0])
-        is_remote_client = end.kind == REMOTE and not end.server
-        if end.kind in (INGRESS, EGRESS) or (is_remote_client and self._leads_outside(end)):
+        if end.kind in (INGRESS, EGRESS) or (not end.server and self._leads_outside(end)):
             return self._outside(end)
         hosts = self._possible_hosts(vip, real_peer) if end.kind == REMOTE else [_THIS_HOST]
         if end.kind == REMOTE and not (real_peer and real_peer[0] in self._hosts_at):

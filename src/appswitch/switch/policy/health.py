@@ -4,6 +4,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from appswitch.cluster import policy_heads
+from appswitch.model.policy import restrictions
+from appswitch.switch import enforcement
 from appswitch.table.store import Table
 from appswitch.text.names import describe_each
 
@@ -37,6 +39,15 @@ def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator
         yield conflict(id_, policy["id"])
     if is_gateway and (refusal := policy.get("gateway_refusal")):
         yield refused_gateway(refusal)
+
+
+def unenforced(table: Table, confinement_gap: str) -> list[str]:
+    """Return a warning if the policy denies anything, although this host confines no hostile program."""
+    policy = table.policy.access().policy if confinement_gap else None
+    if policy is None or not restrictions.denies_anything(policy.default, policy.rules):
+        return []
+    cause = enforcement.describe(confinement_gap)
+    return [f"the policy does not hold against hostile programs on this host, because {cause}: {enforcement.REMEDY}"]
 
 
 def refused_gateway(refusal: str) -> str:

@@ -44,7 +44,13 @@ def _apply(store: Store, uid: int, request: ManagePolicy) -> Row:
     user, note, lenient = users.name_of(uid) or str(uid), request.note[:_MAX_NOTE_LENGTH], request.allow_unknown_keys
     try:
         report = store.apply(
-            text, after=request.after, cutting=request.cut, user=user, note=note, allow_unknown_keys=lenient
+            text,
+            after=request.after,
+            cutting=request.cut,
+            user=user,
+            note=note,
+            allow_unknown_keys=lenient,
+            force=request.force,
         )
     except OSError as error:
         paths = f"{store.path} and {store.view.run_dir}"

@@ -15,11 +15,13 @@ from dataclasses import dataclass
 from appswitch.cluster import policy_heads
 from appswitch.cluster.policy_heads import CutReport, Head, PolicyFailure
 from appswitch.control.errors import SwitchError
+from appswitch.model.policy import restrictions
 from appswitch.model.policy.document.reader import Invalid, PolicyDocument, read, read_stored
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, number_of
 from appswitch.model.telemetry import event
+from appswitch.switch import enforcement
 from appswitch.switch.policy import exchange, health, history, users
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.history import History
@@ -98,7 +100,15 @@ class Store:
         self.table.policy.set_adopted_from(None)
 
     def apply(
-        self, text: str, *, after: str | None, cutting: bool, user: str, note: str, allow_unknown_keys: bool = False
+        self,
+        text: str,
+        *,
+        after: str | None,
+        cutting: bool,
+        user: str,
+        note: str,
+        allow_unknown_keys: bool = False,
+        force: bool = False,
     ) -> CutReport:
         """Enforce and announce a new version, if `after` is still the current id. Raises SwitchError or OSError."""
         self.security.check_supported(self.table)
@@ -107,6 +117,8 @@ class Store:
                 "only an admin host may change the policy of a secure cluster: `appswitch trust` shows which they are"
             )
         document = self._validate(text, allow_unknown_keys)
+        if not force:
+            self._check_enforceable(document)
         if self.table.trust.authority() and (admin := self.security.rotating_admin()):
             raise SwitchError(f"{admin} is replacing the cluster's authority: afterwards, apply the policy there")
         with self._locked():
@@ -142,6 +154,14 @@ class Store:
                     f"({error.strerror}): free space there, and the switch sends it to the other hosts"
                 ) from None
             return report or CutReport(id_, 0, [])
+
+    def _check_enforceable(self, document: PolicyDocument) -> None:
+        """Raise SwitchError if the policy denies anything, and a hostile program could get past it on this host."""
+        if (gap := self.view.confinement_gap) and restrictions.denies_anything(document.default, document.rules):
+            raise SwitchError(
+                f"the policy cannot be enforced, because {enforcement.describe(gap)}: {enforcement.REMEDY}, or add "
+                "--force if it need only catch mistakes"
+            )
 
     def _validate(self, text: str, allow_unknown_keys: bool) -> PolicyDocument:
         """Parse the policy and run its tests. Raises SwitchError if it is invalid."""

@@ -112,6 +112,7 @@ def status(view: View, table: Table) -> StatusRow:
         "problems": [],
         "warnings": [
             *view.warnings,
+            *policy_health.unenforced(table, view.confinement_gap),
             *switch_health.warnings(hosts),
             *slow_programs.warnings(view),
             *OutsideClaims(view.network, view.upstreams, view.outside_addresses).summary(table),

@@ -44,6 +44,8 @@ class View:
     launched: int = 0
     #: Why the workers do not have the epoll reader (linux/bpf/epoll_reader/), or None if they do.
     why_no_epoll_reader: str | None = None
+    #: Why a hostile program could connect past this switch, or "" (`switch.enforcement`).
+    confinement_gap: str = ""
     #: The last programs that were killed because their tracer, the process that ptraces them, died.
     killed_with_tracer: tuple[str, ...] = ()
     dns_forward: str = "all"  # the setting of that name

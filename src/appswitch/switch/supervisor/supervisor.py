@@ -24,7 +24,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.installation import pinning
 from appswitch.linux.events import nonblocking
 from appswitch.linux.events.timers import Timer
-from appswitch.switch import port_advice
+from appswitch.switch import enforcement, port_advice
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import EXITS_KEY, LAST_EXIT_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem
 from appswitch.switch.features import Features
@@ -176,6 +176,7 @@ class Supervisor:
         programs = self._programs
         return [
             Component(start=self._handle_signals),
+            Component(start=partial(enforcement.set_up, context.run_dir.path)),
             Component(create=partial(self._api.bind_metrics, settings.metrics)),
             Component(create=partial(run_dir_setup.create_files, context)),
             Component(start=partial(run_dir_setup.write_pid, context)),
@@ -465,6 +466,7 @@ class Supervisor:
             warnings=(*advice, *self._programs.warnings()),
             health=self._health.result,
             stopped=tuple(self._draining.stopped),
+            confinement_gap=enforcement.set_up(self._context.run_dir.path),
             why_no_epoll_reader=self._roles.epoll_reader.reason,
             launched=self._programs.launched,
             outside_addresses=self._settings.outside_addresses,

@@ -60,7 +60,7 @@ class SocketRecord:
     has the socket options that a Unix socket does not support. `to` is the local program that a client is connected to,
     or 0; it is lost when the worker restarts. `slot` is the end's index in the file, or -1. `binding` says how the
     socket holds its port (`trap.addresses.bound_ports`). `leads_outside` marks a client of an outside address whose
-    kind may not say so, because its socket is connected to a gateway or to this host's gateway process.
+    kind may not say so, because its socket is connected to a gateway or the gateway process, or uses its program's VPN.
     Unless `substitute_port` is 0, a server sees that in place of its client's port (`trap.addresses.peer_ports`).
     """
 

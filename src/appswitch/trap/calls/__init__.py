@@ -9,6 +9,7 @@ like the original. `or_nested` adds a second handler for sockets of namespaces t
 connection from the kernel's queue of that listener. `wait_for` holds a connect() until its service exists
 (`--wait-for`), and `reconnect` answers a second connect() on the same socket. `disconnect` and `linger` abort a
 connection. `landlock` applies the rules for ports that a program has given itself. `io_uring` hands out rings.
+`restricting_options` fails the calls that would rely on a socket filter or a TCP signature.
 
 When a connect() to localhost finds no listener, `unknown_port` first asks the application's other hosts. Then
 `host_loopback` has `model/routing/host_loopback.py` decide whether it goes to the machine's localhost. The inputs come

@@ -22,8 +22,10 @@ from appswitch.model.address import is_link_local6, is_loopback
 from appswitch.model.options import forwarder_tags
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Address, Choice, Translate
+from appswitch.model.routing.own_network import Way
 from appswitch.model.routing.resolve import resolve, vip_and_destination
 from appswitch.model.routing.results import (
+    ByEngine,
     ByGateway,
     ByProxy,
     Decision,
@@ -35,9 +37,9 @@ from appswitch.model.routing.results import (
     with_rule,
 )
 from appswitch.model.telemetry.flow import LED_TO_ITSELF, NO_LISTENER, Flow
-from appswitch.trap.calls import dns_connects, host_loopback, instances, unknown_port
+from appswitch.trap.calls import dns_connects, host_loopback, instances, restricting_options, unknown_port
 from appswitch.trap.program import Failure
-from appswitch.trap.transports import detached_egress, egress, pod_network, tcp
+from appswitch.trap.transports import detached_egress, egress, own_tunnel, pod_network, tcp
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import Connect, detach
 from appswitch.trap.transports.detached import DetachedConnect
@@ -86,11 +88,13 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
 
     # 2. DNS goes to the relay, unless it is for a program's DNS server, or for an outside one with `--direct-dns`.
     if port == DNS_PORT and dns_connects.is_for_relay(worker, program, destination):
-        dns_connects.to_relay(connect, destination)
+        _to_resolver(connect, destination)
         return
 
     # 3. Decide by the table, the policy and the allow list. Nothing is executed yet, not even a denial.
     decision = worker.decide(program, destination, port)
+    if isinstance(connect, Attempt):
+        restricting_options.check_connect(connect, decision)
 
     # 4. An injected fault may refuse the connect, or hold it. It takes none that is denied.
     if _is_held_by_fault(connect, destination, port, stage):
@@ -115,7 +119,7 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
     else:
         choice = Choice(destination, port, decision)
 
-    # 8. Execute the decision.
+    # 8. Execute the decision. The program's own routes and firewall rules may change the way to the outside.
     _connect(connect, (destination, port), choice, stage)
 
 
@@ -149,8 +153,14 @@ def _start(connect: Connect, address: bytes, port: int, decision: Decision) -> i
     connect.worker.flows.audit_decision(decision, connect.program.number, (address, port))
     if connect.delay_rule:
         decision = with_rule(decision, connect.delay_rule)
-    if isinstance(decision, GoOutside):
-        connect.worker.added_devices.on_outside_connect(connect.program, address)
+    if isinstance(decision, GoOutside) and (way := own_tunnel.way_for(connect, address, port)) is not Way.SWITCH:
+        if way is Way.TUNNEL:
+            own_tunnel.connect(connect, address, port, connect.flow(address, port).decided(decision))
+            return 0
+        if isinstance(way, Refuse):
+            _reject(connect, address, port, way)
+        if not isinstance(decision, ByEngine):  # a pod's address is also that of its containers under runc
+            decision = _among_own_listeners(connect, address, port)
     match decision:
         case Reach():
             return _to_service(connect, address, port, decision)
@@ -272,17 +282,32 @@ def _fail(connect: Connect, address: bytes, code: int) -> NoReturn:
 # the steps before that -----------------------------------------------------------------------------------
 
 
+def _to_resolver(connect: Connect, destination: bytes) -> None:
+    """Connect to the relay, unless the program's own routes or firewall rules concern this DNS server."""
+    way = own_tunnel.way_for(connect, destination, DNS_PORT)
+    if isinstance(way, Refuse):
+        _reject(connect, destination, DNS_PORT, way)
+    if way is Way.TUNNEL:
+        own_tunnel.connect(connect, destination, DNS_PORT, connect.flow(destination, DNS_PORT))
+    else:
+        dns_connects.to_relay(connect, destination)
+
+
+def _among_own_listeners(connect: Connect, destination: bytes, port: int) -> Decision:
+    """Decide a connect to an address that the program has given itself."""
+    program, table = connect.program, connect.worker.table
+    rows = [row for row in table.services(program.number, IPPROTO_TCP) if row.port == port]
+    return resolve(program.identity, destination, port, rows, table.policy.access(), is_own=True)
+
+
 def _to_own_interface(connect: Connect, destination: bytes, port: int) -> Choice | None:
     """Decide a connect to a link-local address, if the program has added it. Such a connect never waits."""
     program = connect.program
-    table = connect.worker.table
     if vip_and_destination(program.identity, destination)[0] == program.identity.vip:
         return None
     if not (isinstance(connect, Attempt) and procfs.has_ipv6_address(connect.thread, destination, connect.scope)):
         return None
-    rows = [row for row in table.services(program.number, IPPROTO_TCP) if row.port == port]
-    decision = resolve(program.identity, destination, port, rows, table.policy.access(), is_own=True)
-    return Choice(destination, port, decision)
+    return Choice(destination, port, _among_own_listeners(connect, destination, port))
 
 
 def _is_held_by_fault(connect: Connect, destination: bytes, port: int, stage: ConnectStage) -> bool:

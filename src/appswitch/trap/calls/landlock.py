@@ -40,12 +40,16 @@ _BIND_RIGHTS = {IPPROTO_TCP: landlock.ACCESS_NET_BIND_TCP, IPPROTO_UDP: landlock
 
 
 def create_ruleset(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Warn of network rights that are newer than this code, because the worker's calls would bypass them."""
+    """Refuse network rights that are newer than this code, because the worker's calls would bypass them."""
     if call.a0 and call.a1 >= _HANDLED_RIGHTS.size:
         _, rights = _HANDLED_RIGHTS.unpack(program.read(call, call.a0, _HANDLED_RIGHTS.size))
         if landlock_probe.has_unknown_rights(rights):
-            text = "this program's own Landlock rules use a network right that AppSwitch does not know, and may bypass"
-            _warn_once(worker, program, f"{text}: upgrade AppSwitch")
+            worker.notices.send_once(
+                program,
+                "this program's own Landlock rules are refused, because they use a network right that AppSwitch does "
+                "not know, and could not enforce: upgrade AppSwitch",
+            )
+            raise Failure(errno.EINVAL)
     program.proceed(call)
 
 
@@ -62,22 +66,20 @@ def add_rule(worker: Worker, program: TrappedProgram, call: Call) -> None:
 
 
 def restrict_self(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Mark the caller's process if the ruleset restricts ports, and let the kernel apply it."""
+    """Mark the caller's process if the ruleset restricts ports, and let the kernel apply it. Raises Failure."""
     try:
         if (domain := _domain_of_ruleset(program, call)) is not None:
             _mark(worker, program, call, domain.within(_domain_of_thread(program, call.tid)))
     except FileNotFoundError, ProcessLookupError:  # the call was interrupted
         raise
-    except OSError as error:  # failing the call would also cost the program its rules for files
-        text = f"this program's own Landlock rules for TCP and UDP are not enforced ({error.strerror})"
-        _warn_once(worker, program, f"{text}: restrict it with --egress-allow")
+    except OSError as error:
+        worker.notices.send_once(
+            program,
+            f"this program's own Landlock rules for TCP and UDP are refused, because the switch cannot enforce them "
+            f"({error.strerror}): start it with `ulimit -x unlimited`, and give root's switch CAP_SYS_RESOURCE",
+        )
+        raise Failure(errno.EPERM) from None
     program.proceed(call)
-
-
-def _warn_once(worker: Worker, program: TrappedProgram, text: str) -> None:
-    if text not in program.landlock_warnings:
-        program.landlock_warnings.add(text)
-        worker.notices.send(program, text)
 
 
 def check_connect(program: TrappedProgram, call: Call, port: int) -> None:

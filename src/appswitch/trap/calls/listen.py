@@ -23,12 +23,18 @@ from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import Service, listener_path
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap.addresses.port_claims import binding_for
-from appswitch.trap.calls import stopped_listeners
+from appswitch.trap.calls import restricting_options, stopped_listeners
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.inspection import socket_holders
 from appswitch.trap.inspection.namespaces import is_of_host
 from appswitch.trap.inspection.socket_holders import Descriptor
-from appswitch.trap.listeners import listen_barrier, listener_options, restrictions, shared_listeners, visible_listeners
+from appswitch.trap.listeners import (
+    device_binding,
+    listen_barrier,
+    listener_options,
+    shared_listeners,
+    visible_listeners,
+)
 from appswitch.trap.listeners.listener_options import MIN_TIMEOUT, NOT_PASSED
 from appswitch.trap.options import TCP
 from appswitch.trap.other_hosts import lease_barrier
@@ -120,6 +126,8 @@ def _create_listener(
     worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
 ) -> None:
     """Create the listener for the native socket `sock`. `held` is the socket that the program has, usually the same."""
+    restricting_options.check_listen(worker, program, sock)
+    device_binding.check(worker, program, sock)
     with worker.listeners.within_limit(program):
         _replace_by_listener(worker, program, call, sock, held, family, backlog)
 
@@ -150,7 +158,6 @@ def _replace_by_listener(
         unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:
             fcntl.fcntl(unix_listener.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
-        touched = program.touched.get(cookie_of(sock), ())
         options = program.touched_options(cookie_of(sock), sock)
         inherited = listener_options.take_inherited(sock, options)
         inherited = [
@@ -169,8 +176,7 @@ def _replace_by_listener(
         listener.has_chosen_port = worker.pending_binds.recent_ports.get((row.vip, port)) == listener.native_cookie
         try:
             listener.untrapped = listener_options.read_untrapped(unix_listener)
-            restrictions.show_device(listener, unix_listener, sock.getsockopt(*restrictions.DEVICE_INDEX))
-            restrictions.review(worker, program, listener, sock, touched)
+            device_binding.show_device(listener, unix_listener, sock.getsockopt(*device_binding.DEVICE_INDEX))
             inode = os.fstat(held.fileno()).st_ino
             other_holder = None if is_single else _other_holder(program, call, held, inode)
             if other_holder is not None and held is sock:
@@ -227,7 +233,7 @@ def new_row(
         program=program.number,
         name=identity.name,
         tags=identity.tags,
-        bound=restrictions.reachable_address(native, address),
+        bound=device_binding.reachable_address(native, address),
         dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
         listener=listener_path(instance),
         real=("", 0),  # the host's address and port for other hosts, once that port is open

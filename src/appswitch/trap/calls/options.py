@@ -33,11 +33,11 @@ from appswitch.table.connections.ends import (
     SocketRecord,
 )
 from appswitch.trap.addresses.link_local import encode_name
-from appswitch.trap.calls import dont_fragment, restarts, stopped_listeners
+from appswitch.trap.calls import dont_fragment, restarts, restricting_options, stopped_listeners
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.linger import set_linger
 from appswitch.trap.calls.names import end_or_blank
-from appswitch.trap.listeners import listener_options, restrictions
+from appswitch.trap.listeners import device_binding, listener_options
 from appswitch.trap.listeners.listener_options import MIN_TIMEOUT, NOT_PASSED
 from appswitch.trap.listeners.listeners import is_replacement
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
@@ -94,8 +94,13 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _LINGER:
         set_linger(worker, program, call)
         return
-    if (level, name) in restrictions.FILTERS:
-        _attach_filter(worker, program, call)
+    if (level, name) in restricting_options.RESTRICTING:
+        restricting_options.check_setsockopt(worker, program, call, (level, name))
+    if (level, name) in restricting_options.FILTERS:  # whatever the socket's namespace, because the value is a pointer
+        program.proceed(call)
+        return
+    if (level, name) in REUSEPORT and _is_balanced_by_switch(worker, program, call):
+        program.reply(call)
         return
     if (level, name) == _FASTOPEN_CONNECT and _emulate_fast_open(program, call):
         program.reply(call)
@@ -121,7 +126,7 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     listener = worker.listeners.known(cookie)
     if listener is not None and (level, name) in _BINDING:
         with program.socket_of(call) as sock:
-            restrictions.bind_to_device(worker, program, listener, sock, name, value)
+            device_binding.bind_to_device(worker, program, listener, sock, name, value)
         program.reply(call)
         return
     if (level, name) in SUPPORTED_BY_UNIX:
@@ -151,17 +156,16 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         _store(worker, cookie, options, (level, name), effective)
     if listener is not None and (level, name) in listener_options.PUBLISHED:
         worker.listeners.republish_options(listener)
-    if listener is not None and (level, name) in restrictions.RESTRICTING:
-        restrictions.note_option(worker, program, listener, (level, name))
     program.reply(call)
 
 
-def _attach_filter(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Leave a socket filter to the kernel, whatever the socket's namespace, and warn if that is a listener."""
+def _is_balanced_by_switch(worker: Worker, program: TrappedProgram, call: Call) -> bool:
+    """Return whether the socket is a TCP listener, or may become one. A program that steers its clients is ignored."""
     with program.socket_of(call) as sock:
-        if (listener := worker.listeners.of(cookie_of(sock), sock)) is not None:
-            restrictions.warn(worker, program, listener, "a socket filter")
-    program.proceed(call)
+        cookie = cookie_of(sock)
+        if worker.end_of(cookie, sock) is not None:
+            return False
+        return worker.listeners.of(cookie, sock) is not None or _is_ip_stream(sock)
 
 
 def _emulate_fast_open(program: TrappedProgram, call: Call) -> bool:
@@ -459,9 +463,7 @@ def _is_ip_stream(sock: Borrowed) -> bool:
 
 
 def _note_for_connect(program: TrappedProgram, cookie: int, level: int, name: int) -> None:
-    """Note an option of an unconnected socket, so that connect() copies it. Raises Failure if it is not supported."""
-    if (level, name) in REUSEPORT:
-        raise Failure(errno.ENOPROTOOPT)  # the switch does the balancing, and runs no program's BPF
+    """Note an option of an unconnected socket, so that connect() copies it."""
     if (level, name) != _INFO:
         program.touch(cookie, level, name)
     if (level, name) == _TOS:

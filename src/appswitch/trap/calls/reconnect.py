@@ -100,6 +100,9 @@ def _answer_repeated_connect(
         if (code := sock.getsockopt(SOL_SOCKET, SO_ERROR)) not in (0, errno.ECONNRESET, errno.EPIPE):
             raise Failure(code)  # the result of a non-blocking connect()
         return False
+    if state == TCP_CLOSE and end.leads_outside:  # through the program's own tunnel, so the kernel has the answer
+        worker.ends.forget(end.cookie)
+        return False
     if state == TCP_SYN_SENT:
         if not os.get_blocking(sock.fileno()):
             raise Failure(errno.EALREADY)

@@ -20,7 +20,7 @@ from appswitch.model.address import is_any
 from appswitch.peer import handoff
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.listeners import listener_options
-from appswitch.trap.listeners.restrictions import DEVICE_INDEX
+from appswitch.trap.listeners.device_binding import DEVICE_INDEX
 from appswitch.trap.program import Borrowed, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options, temporary_option
 from appswitch.trap.transports.attempt import CLOSED_PORT

@@ -2,7 +2,8 @@
 
 Each works on an `Attempt`, which holds the caller's socket and can replace it. On one host, `tcp` connects it inside
 its own namespace. If a side asks for that, `unix` replaces it with one end of a Unix pair instead. `remote` reaches
-another host, and `egress` the outside. `gateway` and `proxy` reach it through one of those.
+another host, and `egress` the outside. `gateway` and `proxy` reach it through one of those, and
+`own_tunnel` through a device that the program has added, such as a VPN's.
 `pod_network` serves pods when another node's real ports are blocked. `full_queue` has the connects that wait for
 space in an accept queue, and `held_connects` those of them that have a placeholder.
 

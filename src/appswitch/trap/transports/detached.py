@@ -96,7 +96,7 @@ class DetachedConnect(ABC):
         """Return a non-blocking socket of the host's network, with the program's user and options. Raises OSError."""
         with ExitStack() as on_failure:
             create = partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-            sock = on_failure.enter_context(closing(credentials.create_as(self.program.identity.uid, create)))
+            sock = on_failure.enter_context(closing(credentials.create_as(self.program.owner, create)))
             copy_to_remote(self.end.options, sock)
             on_failure.pop_all()
         return sock

@@ -22,9 +22,17 @@ from appswitch.trap.transports.detached import DetachedConnect
 
 
 def dial(
-    connect: DetachedConnect, destination: bytes, port: int, flow: Flow, may_use: Callable[[], bool] = lambda: True
+    connect: DetachedConnect,
+    destination: bytes,
+    port: int,
+    flow: Flow,
+    may_use: Callable[[], bool] = lambda: True,
+    create: Callable[[int], _socket.socket] | None = None,
 ) -> None:
-    """Connect over the program's network. Once established, the connection is refused unless `may_use()`."""
+    """Connect over the program's network. Once established, the connection is refused unless `may_use()`.
+
+    `create` returns a socket of this family in another network.
+    """
     worker = connect.worker
     flow = flow._replace(transport=connect.flow_transport or flow.transport)
 
@@ -56,7 +64,7 @@ def dial(
     family = connect.end.family if is_v4(destination) else socket.AF_INET6
     try:
         address = egress.encode_address(connect.program.network, family, destination, port)
-        sock = _new_socket(connect, family)
+        sock = _new_socket(connect, family, create)
     except (Failure, OSError) as error:
         code = error.errno if isinstance(error, Failure) else errno.ENOBUFS
         record(code)
@@ -69,10 +77,12 @@ def dial(
         finish(code)
 
 
-def _new_socket(connect: DetachedConnect, family: int) -> _socket.socket:
+def _new_socket(
+    connect: DetachedConnect, family: int, create: Callable[[int], _socket.socket] | None
+) -> _socket.socket:
     """Return a non-blocking socket with the program's options. Raises Failure or OSError."""
     program = connect.program
-    sock = program.network.create_socket(family, program.identity.uid, connect.caller)
+    sock = create(family) if create else program.network.create_socket(family, program.owner, connect.caller)
     fcntl.fcntl(sock.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
     copy_to_remote(connect.end.options, sock)
     if program.network.is_engine_namespace:  # all ports there are the container's, unlike the host's

@@ -45,7 +45,7 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
     call = attempt.call
     source = shown_source(program, destination)
     attempt.check_unique(source, destination, port)
-    with closing(program.network.create_socket(attempt.family, program.identity.uid, attempt.caller)) as new:
+    with closing(program.network.create_socket(attempt.family, program.owner, attempt.caller)) as new:
         address = encode_address(program.network, attempt.family, destination, port)
         nonblocking = attempt.copy_settings(new)
         apply_options(new, options := attempt.options())

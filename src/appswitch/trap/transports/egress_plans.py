@@ -7,9 +7,10 @@ is cached and the DNS names behind it are unchanged.
 import errno
 import os
 from functools import partial
+from socket import AF_INET, AF_INET6
 
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.model.address import is_link_local6
+from appswitch.model.address import is_link_local6, is_v4
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import ByEngine, Decision, Direct
@@ -36,7 +37,7 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
         return decision
 
     decision = decide(destination, port)
-    if decisions.may_meet_fault(program, destination, port) or worker.added_devices.is_warning_due(program):
+    if decisions.may_meet_fault(program, destination, port) or _has_own_network(worker, program, destination):
         return None
     if isinstance(decision, Translate) and decision.by_kube_proxy:
         decision = next(cluster_ip.choices(decision, (destination, port), 0, decide)).decision
@@ -54,6 +55,15 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
     if len(plan.names) <= _MAX_NAME_DEPENDENCIES and not any(decisions.depends_on_routes(each) for each, _ in entries):
         decisions.keep_plan(program, destination, port, plan)
     return plan
+
+
+def _has_own_network(worker: Worker, program: TrappedProgram, destination: bytes) -> bool:
+    """Return whether routes or firewall rules that the program has added may concern an address."""
+    try:
+        added = worker.own_networks.additions(program)
+    except OSError:
+        return True
+    return (AF_INET if is_v4(destination) else AF_INET6) in added.routed | added.filtered
 
 
 def record(worker: Worker, plan: EgressPlan, started_at: int, code: int) -> None:

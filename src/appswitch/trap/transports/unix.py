@@ -8,7 +8,7 @@ Even with `--transport unix`, a connection is TCP if the client's socket cannot 
 
 - The socket is shared with another process.
 - It has an IPv6 link-local address.
-- It has `SO_LINGER {1, 0}`, `SO_ZEROCOPY`, `SO_RCVLOWAT`, `SO_TIMESTAMP…`, `TCP_INQ`, `TCP_ULP` or `TCP_MD5SIG` set.
+- It has `SO_LINGER {1, 0}`, `SO_ZEROCOPY`, `SO_RCVLOWAT`, `SO_TIMESTAMP…`, `TCP_INQ` or `TCP_ULP` set.
 - It is in an epoll with `EPOLLONESHOT`, and has already fired.
 """
 
@@ -18,7 +18,7 @@ import socket
 from collections.abc import Callable
 from socket import IPPROTO_TCP, SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux.sockets.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP_INQ, TCP_MD5SIG, TCP_ULP
+from appswitch.linux.sockets.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP_INQ, TCP_ULP
 from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.tcp import RESET_AT_CLOSE
@@ -37,7 +37,6 @@ TCP_ONLY = {
     (SOL_SOCKET, SO_ZEROCOPY),
     (SOL_SOCKET, SO_RCVLOWAT),
     (IPPROTO_TCP, TCP_ULP),
-    (IPPROTO_TCP, TCP_MD5SIG),
     (IPPROTO_TCP, TCP_INQ),
     *((SOL_SOCKET, name) for name in SO_TIMESTAMPS),
 }

@@ -7,9 +7,9 @@ import socket
 import struct
 
 from interrupted import NO_RESTART, RESTART, Storm, handle, interrupting, kind, pause
-from scene import HOST, LIMIT, await_data, listening, main, pair, poll, raw, scene, timeval, told
+from scene import LIMIT, await_data, listening, main, pair, poll, raw, scene, timeval, told
 
-TCP_INQ, SO_ATTACH_REUSEPORT_CBPF = 36, 51
+TCP_INQ = 36
 
 
 @scene
@@ -64,19 +64,6 @@ def bytes_that_are_left() -> object:
     server.sendall(b"four")
     await_data(client)
     return answer, [struct.unpack("i", data)[0] for _, _, data in client.recvmsg(1, 64)[1]]
-
-
-@scene
-def a_program_that_shares_out() -> object:
-    """SO_ATTACH_REUSEPORT_CBPF, before listen() and after it: "return 1", the second listener."""
-    code = ctypes.create_string_buffer(struct.pack("=HBBI", 0x06, 0, 0, 1))
-    value = struct.pack("=H6xQ", 1, ctypes.addressof(code))
-    server = socket.socket()
-    server.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-    server.bind((HOST, 0))
-    before = told(server.setsockopt, socket.SOL_SOCKET, SO_ATTACH_REUSEPORT_CBPF, value)
-    server.listen()
-    return before, told(server.setsockopt, socket.SOL_SOCKET, SO_ATTACH_REUSEPORT_CBPF, value)
 
 
 @scene

@@ -39,11 +39,11 @@ SIZE_ONLY = {
 }
 #: Left out when setting. They stop a connection (TCP_REPAIR), make it another protocol's or need more than a value
 #: (TCP_ULP, TCP_MD5SIG, TCP_INQ, TCP_AO …): what they answer here is in differential/known.toml.
-#: SO_DETACH_FILTER and SO_ATTACH_…: addresses of programs.
+#: IP_MINTTL is refused where it would not hold. SO_DETACH_FILTER and SO_ATTACH_…: addresses of programs.
 NOT_SET = {
     SOL_SOCKET: {13, 18, 25, 26, 27, 44, 50, 51, 52, 80},
     IPPROTO_TCP: {14, 19, 20, 21, 22, 29, 31, 32, 36, 38, 39, 40, 41, 42, 43},
-    IPPROTO_IP: set(),
+    IPPROTO_IP: {21},
     IPPROTO_IPV6: set(),
 }
 NOT_ASKED = {

@@ -229,6 +229,7 @@ def _review_and_apply(values: Values, source: str, text: str, note: str, *, stor
         return _finish(values, outcome, 0) or print_stderr("nothing was applied", 1)
     request = ManagePolicy(action="apply", after=outcome["replaces"], cut=values.flag("--cut"), note=note)
     request.text, request.allow_unknown_keys = b64encode(compress(text)).decode(), values.flag(_ALLOW_UNKNOWN)
+    request.force = stored or values.flag("--force")
     with connect_switch(values) as connection:
         result = connection.request(request)["result"]
     outcome |= result
@@ -383,7 +384,7 @@ _APPLY = Subcommand(
     "check a policy, then enforce it on all hosts",
     _apply,
     "Check a policy, then enforce it on all hosts. FILE may be `-` for standard input.",
-    (_CUT, _UNKNOWN_KEYS),
+    (_CUT, _UNKNOWN_KEYS, Option("--force", help="apply it although this host cannot confine hostile programs")),
     examples=("policy.toml", "--cut policy.toml"),
     details=_APPLY_DETAILS,
 )

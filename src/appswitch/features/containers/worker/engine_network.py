@@ -79,11 +79,13 @@ class EngineNetwork(ProgramNetwork):
         record = self._record()
         return record is not None and record.detour in detours.FILTERED
 
-    def create_socket(self, family: int, uid: int, caller: Callable[[], credentials.Credentials]) -> _socket.socket:
+    def create_socket(
+        self, family: int, owner: credentials.SocketOwner, caller: Callable[[], credentials.Credentials]
+    ) -> _socket.socket:
         """Create the socket in the namespace. If rules there may match its owner, that is the calling thread's user."""
         if not self.is_filtered():
             with self.entered():
-                return super().create_socket(family, uid, caller)
+                return super().create_socket(family, owner, caller)
         self._update_rules()
         create = partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
         with self.entered():

@@ -50,6 +50,9 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 program_namespace = namespace_setup.build(plan._replace(kernel_generator=True))
                 namespace_setup.add_link_local_to_loopback(plan)  # the only scope that the host's sockets can report
                 diags = confine.diag_sockets()
+                gid = plan.ids[1][0] if plan.ids else os.getegid()
+                for diag in diags:  # they tell the switch the program's group
+                    os.fchown(diag, -1, gid)
                 namespace_inode = procfs.network_namespace(os.getpid())
                 _pin_namespace(plan.private_dir)
                 network_files.install(plan.private_dir)

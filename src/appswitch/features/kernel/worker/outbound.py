@@ -17,6 +17,7 @@ from appswitch.features.kernel.hooks import Hooks
 from appswitch.features.kernel.worker.inbound import splice
 from appswitch.linux.events import clock
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.isolation import landlock
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import FALLBACK
 from appswitch.peer import tcp
@@ -110,8 +111,9 @@ class _FallbackConnect(DetachedConnect):
 
     @contextmanager
     def local_connection(self, servers: Sequence[Service] = ()) -> Iterator[tuple[_socket.socket, Callable[[], None]]]:
-        """Offer the accepted socket itself. A container needs one of the switch's control group, for `socket_guard`."""
-        if any(not row.remote and "sandbox" in (self.worker.table.program(row.program) or ()) for row in servers):
+        """Offer the accepted socket itself. A server that `socket_guard` confines needs one of the switch's group."""
+        local = [self.worker.table.program(row.program) or {} for row in servers if not row.remote]
+        if any("sandbox" in each for each in local) or (local and not landlock.is_available(landlock.NETWORK_ABI)):
             with super().local_connection(servers) as connection:
                 yield connection
         else:

@@ -40,7 +40,7 @@ from appswitch.peer import tcp
 from appswitch.trap.addresses import own_addresses
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.answering import new_descriptors
-from appswitch.trap.calls import HANDLERS, landlock, listen, restarts
+from appswitch.trap.calls import HANDLERS, landlock, listen, restarts, restricting_options
 from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, note_address, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
@@ -282,6 +282,8 @@ class KernelCalls(WorkerExtension):
             return
         if state.role != layout.LISTENER and not tcp.has_failed(sock):
             raise Failure(errno.EINVAL)
+        if state.role != layout.LISTENER:  # the worker itself gives a listener IP_MINTTL while its queue is full
+            restricting_options.check_listen(worker, program, sock)
         with worker.listeners.within_limit(program), closing(new_twin(program, sock, state)) as twin:
             has_address = state.bound == layout.BOUND_ADDRESS or (state.bound and state.role != layout.CLIENT)
             address = state.local if has_address else ANY4 if twin.family == AF_INET else ANY

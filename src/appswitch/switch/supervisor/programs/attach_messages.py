@@ -35,6 +35,7 @@ def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
         container=entry.container,
         engine=_optional(entry, "engine") if entry.container else None,
         answer=answer,
+        may_change_network=entry.may_change_network,
     )
 
 
@@ -63,6 +64,7 @@ def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
         pid=entry.pid,
         calls=_optional(entry, "calls"),
         is_tracing_paused=entry.is_tracing_paused,
+        may_change_network=entry.may_change_network,
     )
 
 

@@ -1,17 +1,18 @@
 """Keeps allow lists (`--egress-allow`) effective: refuses one that cannot hold, and requests that would undo one."""
 
 import socket
+from collections.abc import Callable
 
 from appswitch.control import requests
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
-from appswitch.linux import features
 from appswitch.linux.isolation import landlock
 from appswitch.linux.process import capabilities, procfs
 from appswitch.linux.sockets.sockopt import SO_NETNS_COOKIE
 from appswitch.linux.sockets.view import view
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Refusal
+from appswitch.switch import enforcement
 from appswitch.switch.registry import Registry
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.trap.options import ProgramOptions
@@ -25,15 +26,19 @@ _READING = (
 )
 
 
-def check_enforceable(options: ProgramOptions, container: Container | None) -> None:
-    """Raise Refusal if the program could connect past its allow list on this kernel."""
-    if container is not None and container.guarded:  # the switch's cgroup hook replaces Landlock
+def check_enforceable(options: ProgramOptions, container: Container | None, find_gap: Callable[[], str]) -> None:
+    """Raise Refusal if the program could connect past its allow list. `find_gap` is `enforcement.gap_for`."""
+    if not options.enforces_allow_list or landlock.is_available(landlock.NETWORK_ABI):
         return
-    if options.enforces_allow_list and (features.left_out(features.LANDLOCK) or landlock.abi() < landlock.NETWORK_ABI):
+    if container is None:
+        gap = find_gap()
+    else:
+        gap = "" if container.guarded else "the cgroup hook that replaces it does not cover this container"
+    if gap:
         what = "the network rules of --sandbox" if options.sandbox else "--egress-allow"
         raise Refusal(
-            f"{what} cannot be enforced, because without Landlock a program can connect past the switch: use "
-            "Linux 6.7 or later with Landlock enabled. --egress deny holds without it, and --egress-audit records"
+            f"{what} cannot be enforced, because {enforcement.describe(gap)}: {enforcement.REMEDY}. --egress deny "
+            "holds without both, and --egress-audit records"
         )
 
 

@@ -21,7 +21,7 @@ from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, GiveUpNames, RegisterProgram
 from appswitch.linux.events.timers import Timer
-from appswitch.linux.host import systemd_units
+from appswitch.linux.process import procfs
 from appswitch.linux.syscalls import seccomp
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
@@ -33,7 +33,7 @@ from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.router.membership import machine_digest
-from appswitch.switch import instance_addresses, published_ports, unit_filters
+from appswitch.switch import enforcement, instance_addresses, published_ports
 from appswitch.switch.features import Features
 from appswitch.switch.outside_claims import OutsideClaims
 from appswitch.switch.policy import owners, users
@@ -50,6 +50,7 @@ from appswitch.switch.supervisor.listeners.orphanage import Orphanage
 from appswitch.switch.supervisor.listeners.takeover import Takeovers
 from appswitch.switch.supervisor.programs import (
     attach_messages,
+    callers_network,
     confinement,
     container_claims,
     descriptors,
@@ -213,10 +214,12 @@ class Programs:
         request = check_request(registration.message(), registration.argv, registration.user)
         uid = self._user(request, client)
         pid, container = container_claims.process_of(client, registration)
+        if container is None:
+            callers_network.check_namespace(client)
         request = self._default_proxy.apply(request, container)
         request = epoll_trap.apply(request, pid, has_reader=self._has_epoll_reader, is_container=container is not None)
         self._check_features(request.options, container)
-        confinement.check_enforceable(request.options, container)
+        confinement.check_enforceable(request.options, container, partial(enforcement.gap_for, self._run_dir.path, pid))
         confinement.check_direct_dns(request.options, self._dns_forward)
         if request.options.io_uring:
             rings.check(pid)
@@ -244,7 +247,6 @@ class Programs:
         warnings += option_warnings(entry.options)
         warnings += epoll_trap.warnings(entry.options, has_reader=self._has_epoll_reader)
         warnings += published_ports.gateway_warnings(entry.options.at, self._run_dir.table)
-        warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         if container and not container.is_exec:
             for warning in warnings:
                 log.warning("%s: %s", entry.identity.label, warning)
@@ -294,7 +296,8 @@ class Programs:
     def _complete(self, table: Table, entry: ProgramEntry, client_uid: int) -> list[str]:
         """Let the extensions complete the identity, check it, and return warnings. A Refusal releases it."""
         try:
-            warnings = [warning for extension in self.extensions for warning in extension.admit(entry, client_uid)]
+            warnings = callers_network.check_units(entry)
+            warnings += [warning for extension in self.extensions for warning in extension.admit(entry, client_uid)]
             owners.check_program(table, entry)
             instance_addresses.assign_to_new(table, self._registry, entry)
             return warnings
@@ -335,6 +338,8 @@ class Programs:
         if not traced and seccomp.wait_flags():
             entry.fds["calls"] = [call_records.new_file()]
         entry.since = time.time()
+        uid = entry.identity.uid
+        entry.is_mapped_to_root = uid != 0 and procfs.user_mapped_to_root(entry.pid) == uid
         if request.peers:
             entry.peers = frozenset(request.peers).intersection(self.pool.running_names())
         if siblings := self._registry.siblings(entry):  # they share their acceptors and ports, so also a worker
