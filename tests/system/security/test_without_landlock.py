@@ -1,11 +1,12 @@
 """Without Landlock's network rules, the cgroup hook confines programs, or the switch says that none does."""
 
+import os
+
 import pytest
 
 from support import modes
 from support.policies import apply, rule
 from system.security.outside import listening_on_host, prying
-from system.security.test_no_way_past_races import TWO_CORES
 
 pytestmark = [pytest.mark.slow, pytest.mark.parametrize("mode", modes.possible()[-1:], ids=str, indirect=True)]
 
@@ -27,7 +28,8 @@ def test_roots_switch_uses_the_hook(new_switch, c_program, canary, far_canary):
     assert not warns(switch)
     canary.connections()
     with prying(switch, [c_program("pry"), "outside", "1000", *far_canary.words, *canary.words, "unix"]) as pry:
-        assert "EPERM" in pry.seen["connect"] or not TWO_CORES  # on one core the race is hardly ever won
+        if len(os.sched_getaffinity(0)) > 1:  # on one core the race is hardly ever won
+            assert "EPERM" in pry.seen["connect"]
         assert listening_on_host([pry.pid]) == []
     assert canary.connections() == 0
 
