@@ -21,7 +21,7 @@ CONFIG = {"process": {"args": ["true"]}, "linux": {}, "mounts": [{"destination":
         (Facts("a", {GROUP: "1, 2"}), ["group=1", "group=2"]),
         (Facts("a", {}, {GROUP: "1"}, {GROUP: "admin"}), ["group=1"]),
         (Facts("a", {GROUP: "1"}, {GROUP: "admin"}, {GROUP: "admin"}), ["group=1"]),
-        (Facts("a", {GROUP: ""}, {GROUP: "admin"}, None), []),
+        (Facts("a", {GROUP: ""}, {GROUP: "admin"}, {GROUP: "admin"}), []),
     ],
 )
 def test_tags_are_those_that_the_user_gave(facts: Facts, tags: list[str]) -> None:
@@ -33,6 +33,7 @@ def test_tags_are_those_that_the_user_gave(facts: Facts, tags: list[str]) -> Non
     [
         (Facts("a", {GROUP: "1"}, {GROUP: "2"}, {}), "give only one"),
         (Facts("a", {}, {GROUP: "1"}, None), "may be the image's"),
+        (Facts("a", {GROUP: ""}, {GROUP: "admin"}, None), "is empty"),
         (Facts("a", {}, {GROUP: "admin", "Appswitch.tag.group": "x"}, {"Appswitch.tag.group": "x"}), "lower case"),
         (Facts("a", {"appswitch.group": "1"}), "is unknown"),
         (Facts("a", {"appswitch.ports": "80/sctp"}), "takes all, none"),
