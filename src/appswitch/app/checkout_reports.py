@@ -12,7 +12,8 @@ from pathlib import Path
 
 from appswitch.app.file import git_layout, releases
 from appswitch.app.plan import Plan
-from appswitch.control import client
+from appswitch.app.store import records
+from appswitch.control import client, state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReportCheckouts
@@ -31,16 +32,32 @@ def report(run_dir: RunDir, plan: Plan) -> None:
     """Report the checkouts of a plan's repository. Raises SwitchError, also if they are too many."""
     folder = Path(plan.file).parent
     if not releases.link_in(folder):
-        _send(run_dir, plan.digest, plan.application, roots_of(plan))
+        _send(run_dir, plan.digest, plan.application, [*roots_of(plan), *_recorded_roots(run_dir, folder)])
 
 
 def roots_of(plan: Plan) -> list[Path]:
-    """Return the folder whose clients reach a copy, followed by the repository's other checkouts.
+    """Return the folder whose clients reach a copy, followed by the repository's other checkouts that git knows.
 
     A confined copy has only its application's folder, because it could remove its `.git` to get a larger one.
     """
     root, *others = git_layout.checkout_roots(Path(plan.file).parent)
     return [Path(plan.sandbox.folder) if plan.sandbox else root, *others]
+
+
+def _recorded_roots(run_dir: RunDir, folder: Path) -> list[Path]:
+    """Return the other checkouts in which a copy was started, if git does not know the main folder."""
+    if not _lacks_main_folder(folder):
+        return []
+    repository, own = git_layout.repository(folder), git_layout.root_of(folder)
+    known = records.read_all(state_homes.known(os.environ, [run_dir]))
+    folders = (Path(each.folder_path) for each in known if each.repository == str(repository))
+    roots = (git_layout.root_of(each) for each in folders if git_layout.repository(each) == repository)
+    return [root for root in roots if root != own]
+
+
+def _lacks_main_folder(folder: Path) -> bool:
+    places = git_layout.places(folder)
+    return bool(places) and not git_layout.knows_main_folder(places[-1].common_dir)
 
 
 def _send(run_dir: RunDir, digest: str, application: str, roots: list[Path]) -> None:
@@ -76,7 +93,10 @@ class CheckoutWatch:
         names = (b"gitdir", os.fsencode(os.path.basename(self._run_dir.control)))
         with suppress(BlockingIOError):
             events = inotify.read_events(self._inotify)
-            if any(mask & (inotify.IS_DIR | inotify.MOVE_SELF) or name in (b"", *names) for mask, name in events):
+            if any(
+                mask & (inotify.IS_DIR | inotify.MOVE_SELF) or name in (b"", *names) or name.endswith(b".json")
+                for mask, name in events
+            ):
                 self._attempts_left = _ATTEMPTS
                 self._report()
 
@@ -91,6 +111,9 @@ class CheckoutWatch:
             for git_dir in git_layout.worktree_git_dirs(place.common_dir):
                 self._watch(git_dir, _CHANGES)
         roots = [self._own_root, *(root for root in git_layout.checkout_roots(folder) if root != self._first_checkout)]
+        for home in state_homes.known(os.environ, [self._run_dir]) if _lacks_main_folder(folder) else ():
+            self._watch(records.directory(home), inotify.MOVED_TO)
+        roots += _recorded_roots(self._run_dir, folder)
         if self._must_poll:
             self._timer.start(_POLL_INTERVAL)
         try:

@@ -3,6 +3,7 @@
 import pytest
 
 from support import modes
+from support.needs import need
 from support.released import Versions
 from system.app.workstation import workstation
 
@@ -40,6 +41,19 @@ def test_a_copy_lives_through_the_upgrade_and_obeys_the_commands_of_both_release
     workstation.write(shop, version=3)
     workstation.app(f"run -- {previous} app restart web", shop)
     assert workstation.page("shop") == "shop 3"
+
+
+@pytest.mark.extended
+def test_one_up_tells_the_switch_the_folders_of_all_earlier_copies(workstation, appswitch_command, public):
+    previous = Versions(appswitch_command, public).released(modes.ORDINARY)
+    workstation.git("worktree add --detach ../fix")
+    folders = [workstation.write(workstation.home / name, lock=name) for name in ("repository", "fix")]
+    for folder in folders:
+        workstation.run([previous, "app", "up", "-d", "web"], folder)
+    workstation.run([workstation.command, "up", "--upgrade"])
+    workstation.app("up -d web", folders[0])
+    pages = [workstation.run([need("curl"), "-s", "localhost:8000"], folder).stdout for folder in folders]
+    assert pages == ["shop 1", "fix.shop 1"]
 
 
 @pytest.mark.extended

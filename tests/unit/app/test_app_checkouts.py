@@ -12,12 +12,17 @@ from appswitch.app import checkout_reports
 from appswitch.app.file import checkout_paths, git_layout, loader
 from appswitch.app.plan import Plan
 from appswitch.app.sandbox.settings import SandboxSettings
+from appswitch.app.store import records
+from appswitch.app.store.registry import CopyRegistry
 from appswitch.app.store.settings import RepositorySettings, SharedCommand
-from appswitch.control import client
+from appswitch.control import client, state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.events import inotify
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.model.apps.focus import FocusState, RankedCopy
+from appswitch.model.apps.folder_routing import ClientFolder, FolderRoutes
+from appswitch.model.apps.opening import Opening
 from support.needs import need
 
 
@@ -105,6 +110,30 @@ def test_a_new_worktree_is_reported_beyond_the_limits_of_inotify(tmp_path: Path,
     fix = worktree(main, tmp_path / "fix")
     loop.turn(0)
     assert reports[-1] == [str(main), str(fix)]
+
+
+def test_a_main_folder_that_git_does_not_know_is_reported_once_it_has_started(tmp_path: Path, monkeypatch) -> None:
+    main = repository(tmp_path / "shop", f"--separate-git-dir={tmp_path}/store")
+    fix, home, reports, loop = worktree(main, tmp_path / "fix"), str(tmp_path / "state"), [], EventLoop()
+    records.directory(home).mkdir(parents=True)
+    monkeypatch.setattr(state_homes, "known", lambda *_: [home])
+    monkeypatch.setattr(client, "request", lambda _, request: reports.append(request.roots))
+    plan = Plan("fix.shop", str(fix / "app.toml"), {}, {}, [])
+    checkout_reports.CheckoutWatch(loop, RunDir(str(tmp_path / "run")), plan, pytest.fail)
+    CopyRegistry([home]).register(main / "app.toml", "shop", "", home, is_confined=False)
+    loop.turn(0)
+    assert (reports[0], reports[-1]) == ([str(fix)], [str(fix), str(main)])
+
+
+def test_a_second_clone_gets_its_own_clients_at_a_port_that_both_have() -> None:
+    def copy(name: str, *ports: int) -> RankedCopy:
+        places = [place for port in ports for place in Opening(port, port).places()]
+        return RankedCopy(0, name, places=places, application=name, checkouts=[f"/src/{name}"])
+
+    first, second = copy("shop", 80, 81), copy("shop2", 80)
+    routes = FolderRoutes(FocusState([first, second]))
+    assert routes.route(ClientFolder("/src/shop2/tests"), 80, 0).copy is second
+    assert not routes.has_port(81)
 
 
 def test_only_the_previous_release_may_refuse_a_report(tmp_path: Path, monkeypatch) -> None:

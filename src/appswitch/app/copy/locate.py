@@ -170,7 +170,8 @@ class Locator:
             return own
         for run in matches:
             if start_command.file_exists(run.file) and not run.is_folder_gone():
-                raise SwitchError(f"{name} is a copy of {run.file}: run this command there, or give --file")
+                place = start_command.shown_path(run.file)
+                raise SwitchError(f"{name} is a copy of {place}: run this command there, or give --file")
         return matches
 
     # Files and folders

@@ -25,6 +25,7 @@ from appswitch.app.copy.discovery import Run
 from appswitch.app.copy.locate import Copy
 from appswitch.app.copy.reconcile import Decision, Existing, Misfit, Wanted
 from appswitch.app.copy.switches import FindSwitch
+from appswitch.app.file import start_command
 from appswitch.app.parts import readiness
 from appswitch.app.plan import Plan
 from appswitch.app.store import state
@@ -205,5 +206,6 @@ def pass_on_focus(run_dir: RunDir, digest: str, successor: str) -> None:
 
 def name_in_use_error(name: str, file: str) -> SwitchError:
     return SwitchError(
-        f"the name {name} is in use by {file}: give this copy another name with --as NAME, or stop that one"
+        f"the name {name} is in use by {start_command.shown_path(file)}: give this copy another name with --as NAME, "
+        "or stop that one"
     )

@@ -5,7 +5,9 @@ from contextlib import suppress
 
 from appswitch.app import checkout_reports
 from appswitch.app.copy.discovery import Run, UserCopies
+from appswitch.app.options import PartOptions
 from appswitch.app.plan import Plan
+from appswitch.app.sandbox.settings import SandboxSettings
 from appswitch.control import client, paths
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
@@ -41,7 +43,15 @@ def ensure(
     with find_switch(next(usable, copies.run_dir_option)) as switch:
         _report_names(copies, switch.run_dir, plan)
         checkout_reports.report(switch.run_dir, plan)
+        for run in (run for run in others if run.record is None and run.run_dir == switch.run_dir):
+            checkout_reports.report(switch.run_dir, _outline(run))
         return switch.run_dir
+
+
+def _outline(run: Run) -> Plan:
+    """Return where a run of the previous release is. Its runner reports no folder, which would then seem unused."""
+    sandbox = SandboxSettings(str(run.file.parent)) if run.origin.is_sandboxed else None
+    return Plan(run.name, run.status.file, {}, {}, PartOptions(), sandbox, run.origin.application)
 
 
 def _report_names(copies: UserCopies, run_dir: RunDir, plan: Plan) -> None:

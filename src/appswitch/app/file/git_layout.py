@@ -106,6 +106,11 @@ def checkout_roots(folder: Path) -> list[Path]:
     return list(dict.fromkeys(roots))
 
 
+def knows_main_folder(common_dir: Path) -> bool:
+    """Return False for a bare repository, and for a separate git directory."""
+    return common_dir.name == ".git" or _main_folder_of_submodule(common_dir) is not None
+
+
 def worktree_git_dirs(common_dir: Path) -> list[Path]:
     try:
         return sorted((common_dir / "worktrees").iterdir())

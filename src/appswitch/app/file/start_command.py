@@ -39,6 +39,11 @@ def file_exists(file: str | Path) -> bool:
     return os.path.isdir(os.path.dirname(file)) if is_command(file) else os.path.lexists(file)
 
 
+def shown_path(file: str | Path) -> str:
+    """Return the path of a copy's file for a message, or for a start command that of its folder."""
+    return os.path.dirname(file) if is_command(file) else str(file)
+
+
 def decode(value: object) -> tuple[str, ...]:
     """Return the words of a stored command. Raises TypeError if they are not a list of strings."""
     if not isinstance(value, list) or not all(isinstance(word, str) for word in value):

@@ -3,6 +3,7 @@
 A *checkout* is the root of a repository's main folder or of one of its worktrees. For example, `shop` runs in /src/shop
 and has opened port 8000, and git also knows /src/fix. A client in /src/shop/tests then reaches `shop`. One in /src/fix
 reaches the copy that runs there, and is refused while there is none. A client anywhere else follows the focus.
+If a second clone runs as another application with the same port, its folder counts in the same way.
 """
 
 import re
@@ -48,15 +49,18 @@ class FolderRoutes:
         for copy in state.copies:
             if copy.checkouts:
                 applications.setdefault((copy.uid, copy.application), []).append(copy)
-        #: The copies in each checkout, by port and user. Only applications with several checkouts count.
+        #: The copies in each checkout, by port and user. Only ports with several checkouts count.
         self._copies: dict[int, dict[int, dict[str, list[RankedCopy]]]] = {}
+        claims: dict[tuple[int, int], dict[str, list[RankedCopy]]] = {}
         for (uid, _), copies in applications.items():
             roots = {root for copy in copies for root in copy.checkouts}
-            ports = {place.host_port for copy in copies for place in copy.places if place.by_host}
-            for port in ports if len(roots) > 1 else ():
-                by_root = self._copies.setdefault(port, {}).setdefault(uid, {})
+            for port in {place.host_port for copy in copies for place in copy.places if place.by_host}:
+                by_root = claims.setdefault((port, uid), {})
                 for root in roots:
                     by_root.setdefault(root, []).extend(copy for copy in copies if copy.checkouts[0] == root)
+        for (port, uid), by_root in claims.items():
+            if len(by_root) > 1:
+                self._copies.setdefault(port, {})[uid] = by_root
         self._ranks = {copy.key: rank for rank, copy in enumerate(state.copies)}
         self._winners = state.winners()
 
