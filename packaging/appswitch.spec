@@ -14,8 +14,7 @@ License: Apache-2.0 AND MIT AND (MIT OR GPL-2.0-only) AND LGPL-2.1-or-later AND 
 Provides: bundled(glibc) = $static_libc
 Provides: bundled(python3), bundled(openssl)
 AutoReqProv: no
-Requires: glibc >= $libc, libgcc
-Suggests: iproute, nftables, wireguard-tools
+Requires: glibc >= $libc, libgcc, iproute, nftables, wireguard-tools
 Requires(post): /usr/sbin/groupadd
 
 %description

@@ -65,7 +65,7 @@ _SUMMARIES = {
     "token create": {
         "In a secure cluster": "[members](../guides/members.md#add-a-host)",
         "Use --ephemeral": "[members](../guides/members.md#add-a-host)",
-        "Without --secure": "[clusters without encryption](../guides/unencrypted-clusters.md)",
+        "An unencrypted cluster": "[clusters without encryption](../guides/unencrypted-clusters.md)",
     },
     "trust rotate": {"All connections stay": "[replacing the authority](../guides/members.md#replace-the-authority)"},
     "key": {"Rotation does not": "[rotating the key](../guides/unencrypted-clusters.md#rotate-the-key)"},
@@ -85,7 +85,7 @@ _SUMMARIES = {
     },
     "policy": {"A document looks like this": "[the policy file](policy.md)"},
     "trust": {
-        "A new cluster needs": "[converting a cluster](../guides/unencrypted-clusters.md#make-a-running-cluster-secure)"
+        "A new cluster is": "[converting a cluster](../guides/unencrypted-clusters.md#make-a-running-cluster-secure)"
     },
     "config": {
         "Flags override": "[settings](switch.md#settings)",

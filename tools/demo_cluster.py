@@ -197,7 +197,7 @@ def on_three_hosts() -> None:
     heading("Now on three hosts. H1 begins a cluster; all that the others need is one string:")
     with hosts(3) as lab:
         one, two, three = lab
-        cli(one, "up", "--node-interface", "eth0")
+        cli(one, "up", "--node-interface", "eth0", "--unencrypted")  # so that the demo needs no WireGuard
         token = cli(one, "token").strip()
         for command in [start(host, "up", "--join", token) for host in (two, three)]:
             finish(command)

@@ -155,7 +155,8 @@ class _Fixture(support.switch.Switch):
         self._switch = switch
 
     def environment(self) -> dict[str, str]:
-        return {**os.environ, **self._switch.env}
+        # Its clusters are unencrypted. The previous release, which some benchmarks compare, knows only this variable.
+        return {**os.environ, "APPSWITCH_SECURE": "false", **self._switch.env}
 
     def start(self, argv: Sequence[str], *arguments: Any, **keywords: Any) -> Program:
         pin = [] if self._switch.cpu is None else ["taskset", "--cpu-list", str(self._switch.cpu)]

@@ -119,8 +119,9 @@ spec:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: NODE_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
             - *port-range
-            # "true" creates a secure cluster. Its nodes need wireguard-tools, iproute2 and nftables.
-            - {name: APPSWITCH_SECURE, value: "false"}
+            # A new cluster is encrypted, so its nodes need wireguard-tools, iproute2 and nftables. "true" creates
+            # one without encryption. An existing cluster stays as it is.
+            - {name: APPSWITCH_UNENCRYPTED, value: "false"}
           startupProbe:
             exec: &agent-is-synced {command: [python3, -m, appswitch.features.kubernetes.probe, ready, /status/agent]}
             periodSeconds: 2

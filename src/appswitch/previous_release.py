@@ -76,6 +76,8 @@ def number_of_runner(status: dict[str, object]) -> int:
 
 # Between hosts, and in the replies about them
 
+#: Without this in a `join` request, a switch of 0.9.0 creates an unencrypted cluster.
+SECURE_FOUNDING = {"secure": "true"}
 #: Without these tags in its gossip, a host of 0.9.0 neither sends queries to this one nor asks it to connect back.
 GOSSIP_TAGS = {"queries": "1", "reach": "1"}
 #: The end of a secure host's endpoint statement. Without this *level*, 0.9.0 withholds some statements from the host.

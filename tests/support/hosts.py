@@ -189,6 +189,13 @@ class Host(Switch):
     def __repr__(self) -> str:
         return f"host {self.number} ({', '.join(self.addresses)})"
 
+    def environment(self) -> dict[str, str]:
+        """A new cluster is unencrypted unless `up` gets --secure. Unlike APPSWITCH_UNENCRYPTED, 0.9.0 knows this.
+
+        An empty value of the variable brings back the product's default.
+        """
+        return {"APPSWITCH_SECURE": "false"} | super().environment()
+
     def start(
         self,
         argv: Sequence[str],

@@ -36,6 +36,8 @@ FLAG = "flag"
 ENVIRONMENT = "environment"
 #: The `enrollment` of a host that creates the certificate authority.
 FOUNDER = "found"
+#: The end of each message that says why this host cannot create a secure cluster.
+UNENCRYPTED_REMEDY = "or, on a network that you trust, add --unencrypted (APPSWITCH_UNENCRYPTED=1)"
 NO_ADDRESS_PROBLEM = "this host has no address by which others could reach it: see `appswitch logs`"
 SECURE_UNSUPPORTED = "the cluster is secure, but this switch runs without support for secure clusters"
 

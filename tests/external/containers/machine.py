@@ -54,6 +54,7 @@ class Machine:
         self.run_dir = self.folder / "run"
         path = ":".join(filter(None, (os.environ.get("DOCKER_DIR"), os.environ.get("PODMAN_DIR"), PATH)))
         self._env = {"PATH": path, "HOME": str(self.folder), "APPSWITCH_RUN_DIR": str(self.run_dir), "LANG": "C.UTF-8"}
+        self._env["APPSWITCH_SECURE"] = "false"  # a cluster is unencrypted unless `up` gets --secure, as on a `Host`
         line = [*enter, "unshare", "--mount-proc", "--pid", "--kill-child", "bash", "-c", _FIRST_PROCESS]
         self._holder = subprocess.Popen(
             line, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=self._env, start_new_session=True

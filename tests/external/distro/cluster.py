@@ -59,7 +59,7 @@ class Cluster:
         self.lan.root.start("tcpdump -i lan0 -Z root --immediate-mode -U -s 2000 -w lan.pcap ip and not host 10.77.0.4")
         self.lan.root.wait("test -e lan.pcap")
         gateway = f"--gateway eth1 --gateway-allow '{DEB_USER}:*' --egress-gateway"
-        self.a.up(f"--node-interface eth0 {gateway} {'--secure' if self.is_secure else ''}")
+        self.a.up(f"--node-interface eth0 {gateway} {'' if self.is_secure else '--unencrypted'}")
         token = self.token()
         for host in (self.b, self.c):
             host.up(f"--join {token}")

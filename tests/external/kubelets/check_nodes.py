@@ -13,7 +13,7 @@ from external.kubelets.workloads import Namespace, container
 from support.program import wait_until
 
 UNINSTALL = MANIFEST.with_name("appswitch-uninstall.yaml")
-SECURE = MANIFEST.read_text().replace('APPSWITCH_SECURE, value: "false"', 'APPSWITCH_SECURE, value: "true"')
+SECURE = MANIFEST.read_text()
 #: Prints all that an installation changes.
 TRACES = "cat /etc/containerd/config.toml; ls /opt /run /var/lib /usr/local/libexec 2>&1 | grep appswitch || true"
 

@@ -94,7 +94,8 @@ class Lab:
 
     def install(self, manifest: str = "") -> None:
         """As a user does it. Returns when the agents have synced and the switches are one cluster."""
-        self.kubectl("apply -f -", manifest or MANIFEST.read_text())
+        unencrypted = MANIFEST.read_text().replace('UNENCRYPTED, value: "false"', 'UNENCRYPTED, value: "true"')
+        self.kubectl("apply -f -", manifest or unencrypted)
         self.await_agents()
         for node in self.nodes:
             node.until(f"test $(appswitch members | grep -cw alive) = {len(self.nodes)}")

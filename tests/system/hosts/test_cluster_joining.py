@@ -199,7 +199,6 @@ def test_invalid_cluster_settings_are_refused(hosts: Make) -> None:
     two.up()
     advice = refusal(two, "token")
     assert "this switch is not in a cluster: create one with" in advice
-    assert "add --secure" in advice
     assert "this switch is not in a cluster" in refusal(two, "leave")
     # A port that another switch has.
     one.up(*NODE)

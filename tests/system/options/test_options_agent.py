@@ -85,3 +85,26 @@ def test_agents_form_a_secure_cluster_and_ignore_other_policies(hosts, kubernete
     assert address.startswith("10.200.")
     assert port in range(40000, 40010)
     assert actor_on(first, "client")("outcome('db', 80)") == "hello"
+
+
+@pytest.mark.security
+def test_an_agent_creates_a_secure_cluster_unless_told_otherwise_and_keeps_an_existing_one(hosts, kubernetes):
+    def is_secure_under_agent(*options):
+        status.unlink(missing_ok=True)
+        agent = kubernetes.agent(host, *node, "--status-file", str(status), *options)
+        wait_until(lambda: probe.main("ready", str(status)) == "" and kubernetes.secret, agent.__str__)
+        assert agent.terminate() == 0
+        return host.ask("status")["cluster"]["secure"]
+
+    using.need_wireguard()
+    [host] = hosts(1, env={"APPSWITCH_SECURE": ""})
+    host.up(*using.LEAN)
+    kubernetes.available.set()
+    status = host.base / "status"
+    node = "--node", "node-1", "--node-address", host.address, "--cluster-secret", api_server.SECRET
+    assert not is_secure_under_agent("--unencrypted")
+    assert not is_secure_under_agent()
+    host.cli("leave")
+    kubernetes.secret.clear()
+    assert is_secure_under_agent()
+    assert kubernetes.secret.keys() == {"token", "authority"}

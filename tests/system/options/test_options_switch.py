@@ -16,6 +16,7 @@ pytestmark = pytest.mark.slow
 VALUES = {
     "--node-interface": "eth0",
     "--secure": None,
+    "--unencrypted": None,
     "--node-name": "one",
     "--advertise": "192.0.2.1",
     "--port-range": "40000-40100",

@@ -101,7 +101,7 @@ def test_what_cannot_be_secure_does_not_start(hosts):
     using.need_wireguard()
     with plain.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as taken:
         taken.bind(("", TUNNEL_PORT))
-        assert f"UDP port {TUNNEL_PORT}" in refusal(plain, *words)
+        assert re.search(rf"UDP port {TUNNEL_PORT}.*--unencrypted", refusal(plain, *words))
     assert using.is_clean(plain)
     plain.up("--node-interface", "eth0", *LEAN)
     assert "trust init" in refusal(plain, *words)

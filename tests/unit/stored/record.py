@@ -114,7 +114,8 @@ class Recording:
                 step()
 
     def cluster(self) -> None:
-        sh(f"appswitch up {OPTIONS}; {SECOND} up --node-name second --timings local --join $(appswitch token)")
+        sh(f"appswitch up {OPTIONS} {'--unencrypted' if self.since(10) else ''}")
+        sh(f"{SECOND} up --node-name second --timings local --join $(appswitch token)")
         wait_for(has(SYSTEM / "cluster.json", "192.0.2.2"))
         if self.since(2):
             write("/srv/open.toml", 'default = "allow"\n')

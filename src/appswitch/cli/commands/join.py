@@ -15,6 +15,9 @@ from appswitch.control.requests import GetStatus, JoinCluster
 from appswitch.model.switch_health import NOT_REACHABLE
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, ClusterSpec
 
+#: The token is the argument, and it says whether the cluster is encrypted.
+_NOT_OPTIONS = (ClusterSpec.token, ClusterSpec.unencrypted)
+
 
 def main(values: Values) -> int:
     if len(values.args) != 1:
@@ -46,7 +49,7 @@ COMMAND = Command(
     "join",
     "[OPTIONS] TOKEN",
     "Join the running switch to a cluster. Its programs keep running. Returns when it has joined.",
-    (*(setting for setting in CLUSTER_SETTINGS if setting is not ClusterSpec.token), CONFIG, RUN_DIR),
+    (*(setting for setting in CLUSTER_SETTINGS if setting not in _NOT_OPTIONS), CONFIG, RUN_DIR),
     main,
     """
 `appswitch up --join TOKEN` starts a switch as a member. The switch saves its membership in a file of mode 0600, and

@@ -23,7 +23,7 @@ from appswitch.switch.settings.spec import SETTINGS, ClusterSpec
 
 _CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 #: The settings that the agent passes on when it creates or joins a cluster.
-_JOIN_SETTINGS = (ClusterSpec.secure, ClusterSpec.port_range, ClusterSpec.tunnel_range)
+_JOIN_SETTINGS = (ClusterSpec.secure, ClusterSpec.unencrypted, ClusterSpec.port_range, ClusterSpec.tunnel_range)
 
 
 def main(values: Values) -> int:
@@ -54,7 +54,7 @@ def _run_agent(values: Values, _: list[str]) -> int:
     with suppress(SwitchError):  # if the node's name is too long, the switch chooses a host name
         name = host_name(node)
     keys = {setting.attribute for setting in _JOIN_SETTINGS}
-    settings = {key: text for key, text in cluster.request().items() if key in keys}
+    settings = {key: text for key, text in cluster.founding_request().items() if key in keys}
     joiner = Joiner(server, secret, run_dir, {**settings, "interface": address, "name": name}) if secret else None
     state = AgentState(node, ignore_other_policies=values.flag("--ignore-other-policies"))
     ready_file = values.one("--ready-file")
@@ -125,7 +125,7 @@ _AGENT = Subcommand(
     examples=("--node node-1 --kubeconfig admin.conf",),
     details="""
 It needs the extra appswitch[kubernetes]. Without an agent, pods use the pod network and kube-proxy. --secure,
---port-range and --tunnel-range apply when it creates or joins a cluster.""",
+--unencrypted, --port-range and --tunnel-range apply when it creates or joins a cluster.""",
 )
 _INSTALL = Subcommand(
     "install",

@@ -112,7 +112,7 @@ In a secure cluster each call creates a new token, on an admin host. That host m
 
 Use --ephemeral for a group that scales automatically. The removal of an absent host keeps the token valid.
 
-Without --secure there is one token, and it has no limits. It contains the cluster's key, so anyone who has it can do
+An unencrypted cluster has one token, without limits. It contains the cluster's key, so anyone who has it can do
 all that a member can.""",
 )
 _LIST = Subcommand(
@@ -142,7 +142,7 @@ COMMAND = ParentCommand(
     (_CREATE, _LIST, _REVOKE),
     (RUN_DIR,),
     """
-    A$ appswitch up --node-interface eth0 --secure
+    A$ appswitch up --node-interface eth0
     A$ appswitch token --ttl 1h --host 'web-*'
     B$ appswitch up --join TOKEN --node-name web-1
 

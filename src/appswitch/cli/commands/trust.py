@@ -276,7 +276,7 @@ COMMAND = ParentCommand(
     (_STATUS, _INIT, _ENFORCE, _ROTATE, _EXPORT, _IMPORT),
     (RUN_DIR,),
     """
-A new cluster needs only `appswitch up --secure`. To convert a running one, run init, compare the
+A new cluster is secure by default. To convert an unencrypted one, run init, compare the
 fingerprints that `appswitch trust` shows on the hosts, and run enforce. Each step can be repeated if it was
 interrupted.""",
     default="status",

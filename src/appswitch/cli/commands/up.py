@@ -12,7 +12,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.process import own_arguments
-from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS, ClusterSpec
 lazy from appswitch.cli import new_switch
 lazy from appswitch.launch import confine
 lazy from appswitch.linux.host import probe
@@ -35,6 +35,8 @@ def main(values: Values) -> int:
     for option in (*SETTINGS.values(), _RESET):
         if values.flag("--keep-settings") and values.flag(option.name):
             raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
+    if values.flag("--unencrypted") and config.cluster.secure:
+        raise UsageError(f"--unencrypted contradicts {config.sources[ClusterSpec.secure].location}: remove one of them")
     if client.is_up(run_dir, uid=uid):
         return already_up.apply(values, run_dir, config)
     if values.flag("--upgrade") and which_switch.defaults_to_system(values, uid):
@@ -78,7 +80,8 @@ COMMAND = Command(
 With --node-interface, --advertise or --join, the switch is a member of a cluster, and programs on all its hosts
 find each other. The first host's `up` creates the cluster and its key, and `appswitch token` prints what the others
 need. --join returns when this host is a member; otherwise it says why, leaves nothing behind, and exits with 1.
---secure creates a cluster whose hosts have certificates, and whose traffic is encrypted (see `appswitch trust`).
+A new cluster is secure: its hosts have certificates, and its traffic is encrypted (see `appswitch trust`). That needs
+root and WireGuard's tools. With --unencrypted, or on a loopback address, it needs neither and encrypts no data.
 The key and the token are secrets. The switch saves the key in a file of mode 0600, so the next `up` rejoins the
 cluster. It also restores the host's drain and the options of the last start. Give a new value or --reset NAME to
 change one.
@@ -94,7 +97,8 @@ A running switch can join a cluster, add --metrics, and change --tunnel-mtu and 
 differs from its own is an error (exit code 1), even with --upgrade. Run `appswitch down` and then `up` to apply it.
 Settings can also come from the environment or a file: see `appswitch config --help`.""",
     common_options=(
-        "--foreground --upgrade --config --node-interface --secure --join --node-name --gateway --metrics --log-level"
+        "--foreground --upgrade --config --node-interface --unencrypted --join --node-name --gateway --metrics "
+        "--log-level"
     ),
     option_groups={"Starting": "--foreground --upgrade --keep-settings --reset --config", **OPTION_GROUPS},
 )

@@ -59,7 +59,7 @@ EXAMPLES = {
     "fault": ("add --to db:5432 --refuse --first 2", "add --from api --to db --hang --for 30s", "list", "clear"),
     "denials": ("", "--exit-code --filter client=build"),
     "resolve": ("db:5432 --as web",),
-    "up": ("", "--node-interface eth0 --secure", "--join TOKEN", "--upgrade"),
+    "up": ("", "--node-interface eth0", "--join TOKEN", "--upgrade"),
     "down": ("",),
     "status": ("", "--all -o json"),
     "config": ("show",),

@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 import appswitch
-from appswitch import __version__, formats, release
+from appswitch import __version__, formats, previous_release, release
 from appswitch.cli import readiness
 from appswitch.cli.commands.join import membership_message, warn_if_unreachable
 from appswitch.cli.main import print_status, warn
@@ -21,6 +21,7 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
 from appswitch.router.membership import SavedOption, saved_options
 from appswitch.switch import address_range
+from appswitch.switch.settings.cluster import resolve_membership
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SwitchSpec
 lazy from appswitch.switch.policy import health
 
@@ -154,10 +155,20 @@ def _join(switch: RunningSwitch, config: Config) -> str:
     """Join the configured cluster if necessary, and return a message that describes the membership."""
     token, cluster = config.cluster.token, switch.cluster
     if cluster is None or token:
-        cluster = client.request(switch.run_dir, JoinCluster(cluster=config.cluster.request(), rejoin=True))["result"]
+        request = JoinCluster(cluster=_join_settings(switch, config), rejoin=True)
+        cluster = client.request(switch.run_dir, request)["result"]
         warn_if_isolated(switch.run_dir)
         warn_if_unreachable(switch.run_dir)
     return membership_message(cluster, is_new=switch.cluster is None)
+
+
+def _join_settings(switch: RunningSwitch, config: Config) -> dict[str, str]:
+    """Return the settings for a `join` request. They say that a new cluster is secure, which the last release needs."""
+    spec = config.cluster
+    is_founder = spec.token is None and startup.last_membership(config, switch.run_dir, os.geteuid()) is None
+    if is_founder and resolve_membership(spec, None, lambda: "").enrollment:
+        return spec.request() | previous_release.SECURE_FOUNDING
+    return spec.founding_request()
 
 
 def warn_of_cluster_flags(values: Values) -> None:

@@ -16,8 +16,8 @@ CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch c
 #: The headings under which the help lists the settings.
 OPTION_GROUPS = {
     "Cluster": (
-        "--node-interface --join --secure --node-name --advertise --port-range --gossip-port --timings "
-        "--failover-grace --tunnel-range --tunnel-mtu --tunnel-ports"
+        "--node-interface --join --secure --unencrypted --node-name --advertise --port-range --gossip-port "
+        "--timings --failover-grace --tunnel-range --tunnel-mtu --tunnel-ports"
     ),
     "Users": "--socket-group --socket-mode --per-user --share",
     "Addresses and egress": (

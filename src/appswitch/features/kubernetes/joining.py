@@ -59,12 +59,15 @@ def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -
 class Joiner:
     """Keeps this switch in the cluster whose token is in the Secret `secret` (NAMESPACE/NAME).
 
-    `settings` are those of a `join` request. With `secure` among them, it accepts only a secure cluster.
+    `settings` are those of a `join` request. If their `secure` is true, it accepts only a secure cluster. Without that
+    key, it creates a secure cluster, and accepts an existing one of either kind.
     """
 
     def __init__(self, api: Api, secret: str, run_dir: RunDir, settings: Mapping[str, str | None]) -> None:
         self._api, self._secret, self._run_dir, self._settings = api, secret, run_dir, settings
-        self._wants_secure = bool(settings.get("secure"))
+        self._insists_on_secure = settings.get("secure") == "true"
+        #: Whether this node should be in a secure cluster. By default that holds until an unencrypted one is found.
+        self._wants_secure = settings.get("secure") != "false"
         self._issued = ""  # the last token of a secure cluster that this agent has created
         self._is_secure = False
         self._failure = "it has not joined yet"
@@ -106,7 +109,9 @@ class Joiner:
                 raise SwitchError("the switch has not listed its cluster's members yet")
             step = next_step(shared, tokens.decode(own), alive)
         self._is_secure = view is not None and view.name in view.alive and step not in (Step.LEAVE, Step.CONFLICT)
-        if own and self._wants_secure and step is not Step.LEAVE:
+        if "secure" not in self._settings:
+            self._wants_secure = not own and (view is not None or shared is None or bool(shared.pin))
+        if own and self._insists_on_secure and step is not Step.LEAVE:
             raise SwitchError("its cluster is not secure: convert it with `appswitch trust init` and `trust enforce`")
         if step in (Step.CREATE, Step.JOIN):
             joined = self._request(JoinCluster(cluster={**self._settings, "token": texts.get("token") or None}))

@@ -6,7 +6,7 @@ import re
 import socket
 from collections.abc import Callable, Mapping
 from dataclasses import fields, replace
-from ipaddress import IPv4Network
+from ipaddress import IPv4Network, ip_address
 
 from appswitch.cluster import keys, serf
 from appswitch.cluster.ring import Ring, name_of
@@ -16,9 +16,10 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.network import addresses
 from appswitch.model.secure import tunnel
-from appswitch.router.membership import FOUNDER, Membership, choose_addresses
+from appswitch.router.membership import FOUNDER, UNENCRYPTED_REMEDY, Membership, choose_addresses
 from appswitch.switch import address_range
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, ClusterSpec
+lazy from appswitch.linux.network import wireguard
 
 
 def resolve_membership(
@@ -30,12 +31,14 @@ def resolve_membership(
     """Return the membership that `spec` asks for. Raises SwitchError if it is not possible.
 
     Settings that were not given keep their saved values, unless the token is for another cluster. With neither a token
-    nor a saved membership, this creates a cluster with a new secret, whose virtual IPs are in `network`.
+    nor a saved membership, this creates a cluster with a new secret, whose virtual IPs are in `network`. That cluster
+    is secure, unless `spec` declines encryption or its address is a loopback one.
     """
     token = spec.token
     if saved is not None and token is not None and token.label != saved.label:
         saved = None
-    enrollment = _enrollment(spec.secure, token, saved)
+    is_founder = saved is None and token is None
+    enrollment = "" if is_founder else _enrollment(spec.secure, token, saved)
     is_new_member = saved is None
     has_key = token is not None and not token.pin  # otherwise an admin sends the key
     if saved is None:
@@ -64,20 +67,56 @@ def resolve_membership(
         raise SwitchError(
             f"this cluster's tunnel range is {actual}, and was fixed when it was created: leave --tunnel-range out"
         )
-    if is_new_member and (enrollment or spec.tunnel_range):
-        address_range.check_tunnel_range(membership.label)
-    if (enrollment or membership.secure) and membership.gossip_port == 65535:
-        raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")
     if spec.advertise and not spec.interface:
         # Listen at the advertised address if this host has it. Otherwise it belongs to a NAT in between.
         is_local = any(item.address == membership.advertise for item in addresses.assigned())
         membership = replace(membership, interface=membership.advertise if is_local else membership.interface)
-    choose_addresses(membership)
+    needs_encryption = not _is_on_loopback(membership) and not spec.declines_encryption
+    if is_founder and (spec.secure or needs_encryption):
+        _check_founder()
+        membership = replace(membership, enrollment=FOUNDER)
+    elif needs_encryption and not (is_new_member or saved.secure) and _was_on_loopback(saved):
+        raise SwitchError(
+            "this host's cluster is unencrypted, and has been on a loopback address so far: run `appswitch leave` to "
+            f"create an encrypted one at the new address; {UNENCRYPTED_REMEDY}"
+        )
+    if is_new_member and (membership.enrollment or spec.tunnel_range):
+        address_range.check_tunnel_range(membership.label)
+    if (membership.enrollment or membership.secure) and membership.gossip_port == 65535:
+        raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")
     return membership
 
 
+def _is_on_loopback(membership: Membership) -> bool:
+    """Return whether no other machine can reach this member. Raises SwitchError if it has no address."""
+    return all(ip_address(address).is_loopback for address in choose_addresses(membership))
+
+
+def _was_on_loopback(saved: Membership) -> bool:
+    try:
+        return bool(saved.interface) and _is_on_loopback(saved)
+    except SwitchError:  # its interface is gone, which that of loopback never is
+        return False
+
+
+def _check_founder() -> None:
+    """Raise SwitchError if this host cannot create a secure cluster."""
+    if os.geteuid() != 0:
+        raise SwitchError(
+            "a new cluster is encrypted, which needs root and the packages wireguard-tools, iproute2 and nftables: "
+            f"install those, and run this with sudo; {UNENCRYPTED_REMEDY}"
+        )
+    try:
+        wireguard.check_tools()
+    except wireguard.TunnelError as error:
+        raise SwitchError(f"a new cluster is encrypted, but {error}; {UNENCRYPTED_REMEDY}") from None
+
+
 def _enrollment(wants_secure: bool, token: Token | None, saved: Membership | None) -> str:
-    """Return how this host gets its certificate. Raises SwitchError rather than let a secure host start in clear."""
+    """Return how this host gets its certificate in an existing cluster, or "" if it needs none.
+
+    Raises SwitchError rather than let a secure host start in clear.
+    """
     is_secure = saved is not None and saved.secure
     if (wants_secure or is_secure or (token is not None and token.pin)) and os.geteuid() != 0:
         raise SwitchError("a secure cluster needs root, to set up its WireGuard tunnel: run this with sudo")
@@ -90,9 +129,9 @@ def _enrollment(wants_secure: bool, token: Token | None, saved: Membership | Non
             "this host's cluster is not secure: leave --secure out, and convert the cluster with `appswitch trust "
             "init` and `appswitch trust enforce`; or run `appswitch leave` to create a new one"
         )
-    if wants_secure and token is not None:
+    if wants_secure:
         raise SwitchError("the token is from a cluster that is not secure: leave --secure out, or convert that cluster")
-    return FOUNDER if wants_secure else ""
+    return ""
 
 
 def _serf(texts: Mapping[str, str], saved: SerfSettings | None) -> SerfSettings | None:

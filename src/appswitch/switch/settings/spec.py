@@ -250,7 +250,12 @@ class ClusterSpec(Spec):
     )
     secure = Setting(
         "--secure",
-        "certify each host, and encrypt all traffic between hosts with WireGuard (needs root)",
+        "accept only a cluster that encrypts its traffic with WireGuard, as a new one does by default",
+        parsers.BOOLEAN,
+    )
+    unencrypted = Setting(
+        "--unencrypted",
+        "create a cluster without encryption, which needs neither root nor WireGuard",
         parsers.BOOLEAN,
     )
     tunnel_range = Setting(
@@ -295,12 +300,23 @@ class ClusterSpec(Spec):
         """Whether these settings ask for a cluster. The others only adjust a membership."""
         return bool(self.token or self.interface or self.advertise or self.secure or self.serf != serf_cluster.OFF)
 
+    @property
+    def declines_encryption(self) -> bool:
+        """Whether a new cluster is to be unencrypted. `secure = false` says so too, and `secure = true` prevails."""
+        return not self.get(ClusterSpec.secure, not self.unencrypted)
+
     def request(self) -> dict[str, str]:
-        """Return the settings for a `join` request, without the unset ones."""
+        """Return the settings for a `join` request, without the unset ones and those that decline encryption."""
         texts = {
-            setting.attribute: ",".join(self.given[setting]) for setting in CLUSTER_SETTINGS if self.given.get(setting)
+            setting.attribute: ",".join(self.given[setting])
+            for setting in CLUSTER_SETTINGS
+            if self.given.get(setting) and setting is not ClusterSpec.unencrypted
         }
         return {key: text for key, text in texts.items() if key != "secure" or self.secure}
+
+    def founding_request(self) -> dict[str, str]:
+        """Return the settings for a `join` request that may create a cluster."""
+        return self.request() | ({"secure": "false"} if self.declines_encryption else {})
 
     @classmethod
     def from_request(cls, request: Mapping[str, str | None]) -> Self:

@@ -53,7 +53,7 @@ _MAX_TARGETS = 128
 _MAX_TARGET_LENGTH = 255
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
-    "at which other hosts reach this one, and add --secure to encrypt its traffic"
+    "at which other hosts reach this one"
 )
 _CERTIFICATE_KEPT = (
     "Its disk is a clone, or has one, so the certificate stays valid for the other machine. If none is left, run "
@@ -352,7 +352,8 @@ class Cluster:
                 if self.router_state is not RouterState.READY:
                     self.router_error = reason
                 if self.phase.is_pending:
-                    self._fail(reason)
+                    is_founder = member is not None and member.enrollment == membership.FOUNDER
+                    self._fail(f"{reason}; {membership.UNENCRYPTED_REMEDY}" if is_founder else reason)
             case messages.Secured() if member and not self.phase.is_leaving:
                 machine = member.machine or membership.machine_digest(self.membership_path)
                 self._update(replace(member, secure=True, enrollment="", machine=machine))
