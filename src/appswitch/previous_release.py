@@ -50,12 +50,16 @@ CAPABILITIES = (
 
 #: The version of a running switch's state (`formats.STATE`).
 STATE = 12
+#: Its state has these attributes and values for settings that were not given, and whose default is another one now.
+CHANGED_DEFAULTS = {"dns-forward": ("dns_forward", "all")}
 #: Without these in the reply to `register`, its `run` would leave a program's own Landlock rules unenforced.
 REGISTRATION_FLAGS = {"traps_landlock": True, "traps_rulesets": True}
 #: Its supervisor opens ports of localhost without `end_hold`, so a worker adds that to those that it gets.
 HOLDS_ENDS = False
 #: Its workers save a client of such a port without details.
 SAVED_CLIENT_DETAILS: list[object] = []
+#: The programs that it has started keep the clients of all users, even with an outside name or address.
+WITHOUT_PRIVATE_CLAIMS = NUMBER
 #: Its workers cannot serve a filter with WAIT_KILLABLE_RECV. `trap/recovery/open_calls.py` serves its programs.
 WAIT_FLAGS = 0
 

@@ -356,6 +356,7 @@ class Mirror:
                 parsed.services.pop(host, None)
                 del parsed.claims[host]
         try:
+            self._table.apply_claims(_private(parsed.claims))  # first, because rows without a claim serve every user
             self._table.apply_changes(parsed.services)
             self._table.apply_claims(parsed.claims)
         except OSError as error:
@@ -367,7 +368,10 @@ class Mirror:
 
     def _report_names(self, host: str, claims: Mapping[bytes, list[Claim]]) -> None:
         if self.on_names is not None:
-            names = {vip: {Reservation(host, claim.name or "", vip) for claim in claims[vip]} for vip in claims}
+            names = {  # a reservation applies to all users
+                vip: {Reservation(host, claim.name or "", vip) for claim in claims[vip] if not claim.private}
+                for vip in claims
+            }
             self.on_names(host, {rows.claims_key(vip): names[vip] for vip in names})
 
     def _parse(self, batches: _Batches, *, users: bool) -> _ParsedRows:
@@ -457,6 +461,14 @@ def _is_accepted(host: str, refusal: str | None) -> bool:
     if refusal is not None:
         log.warning("ignoring a row of host %s: %r", host, refusal)
     return refusal is None
+
+
+def _private(claims: Mapping[str, Mapping[bytes, list[Claim]]]) -> dict[str, dict[bytes, list[Claim]]]:
+    """Return the claims to those virtual IPs that have a private one, by host and virtual IP."""
+    return {
+        host: {vip: listed for vip, listed in of_host.items() if any(claim.private for claim in listed)}
+        for host, of_host in claims.items()
+    }
 
 
 def _aliases(namespace: EngineNamespace) -> set[Reservation]:

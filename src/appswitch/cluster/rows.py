@@ -81,7 +81,7 @@ def claims_key(vip: bytes) -> bytes:
 
 
 def claims_value(claims: Iterable[Claim]) -> bytes:
-    return pack([[claim.name, claim.uid, claim.derived, claim.open, claim.stamp] for claim in claims])
+    return pack([claim.fields() for claim in claims])
 
 
 def info_value(programs: int, relay: PeerEndpoint | None = None) -> bytes:
@@ -176,7 +176,8 @@ def claims(host: str, key: bytes, value: bytes) -> list[Claim]:
         _check(isinstance(item, list) and len(item) >= 5, "claim")
         name, uid, derived, is_open, stamp = item[:5]
         _check(type(derived) is bool and type(is_open) is bool, "claim")
-        parsed.append(Claim(_name(name), vip or b"", _number(uid, _U32), derived, is_open, _number(stamp, _U63), host))
+        uid, stamp, is_private = _number(uid, _U32), _number(stamp, _U63), item[5:6] == [True]
+        parsed.append(Claim(_name(name), vip or b"", uid, derived, is_open, stamp, host, is_private))
     return parsed
 
 

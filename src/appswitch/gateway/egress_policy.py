@@ -39,7 +39,7 @@ class EgressPolicy:
             destination in self.own_addresses and not self._is_published(destination, port, proto)
         ):
             rule = "a gateway does not connect to its own host"  # the host's firewall trusts local traffic
-        elif table.names_of(vip_behind(destination)) is not None:
+        elif table.is_claimed_for(vip_behind(destination), client.uid):
             rule = _VIRTUAL_IP
         elif destination in self._virtual_range:
             rule = _VIRTUAL_IP + (_REMEDY if is_v4(destination) else "")

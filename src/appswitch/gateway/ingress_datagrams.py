@@ -134,7 +134,7 @@ class IngressDatagrams:
 
     def _is_spoofed(self, client: bytes) -> bool:
         """Return whether a source address is local or virtual, so that a server would mistake it for a program's."""
-        return is_local(client) or self._context.table.names_of(vip_behind(client)) is not None
+        return is_local(client) or self._context.table.is_claimed_for(vip_behind(client), None)
 
     def _route(self, conversation: _Conversation) -> None:
         """Point the conversation at the first of its rows and pin that instance. Without rows, only detach it."""

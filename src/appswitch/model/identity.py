@@ -80,6 +80,7 @@ class Claim:
 
     `derived` is True if the address was derived from the name, and `open` if any user may join the name. `stamp` orders
     the claims of all hosts (`virtual_ip.settle`). `host` is the member name of its host, or "" for this one.
+    A `private` claim applies only to the programs of its own user (`private_claims.py`).
     """
 
     name: str | None
@@ -89,6 +90,11 @@ class Claim:
     open: bool = False
     stamp: int = 0
     host: str = ""
+    private: bool = False
+
+    def fields(self) -> list[object]:
+        """Return what is stored and sent of it, besides its address and host. Few claims need the last field."""
+        return [self.name, self.uid, self.derived, self.open, self.stamp, *([True] if self.private else [])]
 
 
 def check_name(name: str) -> str:

@@ -1,8 +1,9 @@
 """Decides whether an ordinary user's claim to a virtual IP hides a real server, and words the warning.
 
-A virtual IP takes precedence over the outside, for the programs of all users. Such a claim is allowed, because a mock
-needs it, but root's switch reports it unless an [[owner]] entry has decided who may have the address. Every
-switch reports a hold (`model.holds`) that hides a real server, whoever has left it.
+A virtual IP takes precedence over the outside, for the programs of all users, unless its claim is private
+(`private_claims.py`). One in the virtual range never is, although the host may have a network there. Root's switch
+reports such a claim unless an [[owner]] entry has decided who may have the address. Every switch reports a hold
+(`model.holds`) that hides a real server, no matter which user has left it.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -30,7 +31,7 @@ class OutsideFacts(NamedTuple):
 
 def warning(claim: Claim, owners: Owners, outside: OutsideFacts, virtual_range: IPv4Network) -> str | None:
     """Return a warning if an ordinary user's claim hides a real address that has no owner."""
-    if claim.uid == 0 or owners.covers_address(claim.vip):
+    if claim.uid == 0 or claim.private or owners.covers_address(claim.vip):
         return None
     if (hidden := _describe_hidden(claim, outside, virtual_range)) is None:
         return None

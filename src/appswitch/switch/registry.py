@@ -102,6 +102,8 @@ class ProgramEntry:
     profile_user: int = 0
     #: The running programs that its variables named at its start. They only guide placement, and are not saved.
     peers: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
+    #: Whether only its own user's programs see its names and address. This follows from the policy, and is not saved.
+    is_private: bool = field(default=False, compare=False, repr=False)
     #: Whether this supervisor had no room for descriptors that the program's worker wanted to store. It is not saved.
     lacks_copies: bool = field(default=False, compare=False, repr=False)
     _namespace: int = field(default=0, compare=False, repr=False)
@@ -435,7 +437,7 @@ class Registry:
         claims = [Claim(identity.name, identity.vip, uid, identity.derived, is_shared(identity.name, self._shared))]
         if hostname not in (None, identity.name):
             claims.append(Claim(hostname, identity.vip, uid, False, is_shared(hostname, self._shared)))
-        return claims
+        return [replace(claim, private=True) for claim in claims] if entry.is_private else claims
 
     def release(self, number: int) -> ProgramEntry | None:
         return self.entries.pop(number, None)

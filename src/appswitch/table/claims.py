@@ -4,10 +4,12 @@ Claims to one address can conflict. On each change, `virtual_ip.settle` *admits*
 (*stamp*), and *bars* those in conflict with it. The result is stored too, so that a reader needs only one lookup.
 The databases are:
 
-    claims    virtual IP + host ID -> [host, [the fields of each `Claim`: name, uid, derived, open, stamp]]
-    owners    virtual IP -> [barred claims, admitted names]
-    names     name -> [[stamp, host, virtual IP], ...], earliest first
+    claims    virtual IP + host ID -> [host, [the fields of each `Claim`: name, uid, derived, open, stamp, private]]
+    owners    virtual IP -> [barred claims, admitted names, audience]
+    names     name -> [[stamp, host, virtual IP, audience], ...], earliest first
     meta      the latest stamp, this host's name, and the host name for which claims were last settled
+
+Only private claims have an *audience*, the users who see them (`model.private_claims`). Others lack the last fields.
 
 If two users take one name or address during a partition, the first keeps it. The other's programs are then
 unreachable until they are restarted, or the first user's programs end.
@@ -17,8 +19,9 @@ from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
+from typing import Any, Literal
 
+from appswitch.model import private_claims
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import Service
 from appswitch.model.virtual_ip import settle
@@ -32,8 +35,9 @@ _VIP_SIZE = 16
 _STAMP, _SELF, _SETTLED = b"stamp", b"self", b"settled"
 #: Longer names cannot be claimed, and might exceed LMDB's limit for a key.
 _NAME_LENGTH_LIMIT = 400
+_PUBLIC_NAME_FIELDS = 3
 
-#: The prefix of the stored value for a virtual IP without barred claims. Every lookup tests it, to avoid unpacking.
+#: The prefix of the stored value without barred claims or an audience. Every lookup tests it, to avoid unpacking.
 _NONE_BARRED = pack([[], []])[:2]
 
 #: The host ID, name and uid of each claim to a virtual IP that has lost a conflict.
@@ -68,19 +72,34 @@ class Claims:
         value = txn.get(vip, db=self._owners)
         return None if value is None else list(unpack(value)[1])
 
-    def barred(self, vip: bytes, txn: Any) -> Barred | None:
-        """Return the barred claimants of a virtual IP, or None if it is unclaimed."""
+    def barred(self, vip: bytes, txn: Any, uid: int | None = None) -> Barred | Literal[False] | None:
+        """Return the barred claimants of a virtual IP, None if it is unclaimed, or False if it is hidden from `uid`."""
         value = txn.get(vip, db=self._owners)
         if value is None or value.startswith(_NONE_BARRED):
             return None if value is None else []
-        return [(host, name, uid) for host, name, uid in unpack(value)[0]]
+        barred, _, *audience = unpack(value)
+        if audience and uid is not None and uid not in audience[0]:
+            return False
+        return [(host, name, user) for host, name, user in barred]
+
+    def audience(self, vip: bytes, txn: Any) -> list[int] | None:
+        """Return the only users who see the claims to a virtual IP, or None if they are not private."""
+        value = txn.get(vip, db=self._owners)
+        if value is None or value.startswith(_NONE_BARRED):
+            return None
+        _, _, *audience = unpack(value)
+        return list(audience[0]) if audience else None
 
     def all_vips(self, txn: Any) -> list[bytes]:
         return list(txn.cursor(self._owners).iternext(values=False))
 
-    def vip_of(self, name: str, txn: Any) -> bytes | None:
+    def vip_of(self, name: str, txn: Any, uid: int | None = None) -> bytes | None:
+        """Return the virtual IP of a name. With `uid`, skip the claims that are hidden from that user."""
         value = txn.get(_name_key(name), db=self._names) if 0 < len(name) < _NAME_LENGTH_LIMIT else None
-        return None if value is None else bytes(unpack(value)[0][2])
+        for item in () if value is None else unpack(value):
+            if len(item) == _PUBLIC_NAME_FIELDS or uid is None or uid in item[-1]:
+                return bytes(item[2])
+        return None
 
     def vips_below(self, name: str, txn: Any) -> list[bytes]:
         """Return the virtual IPs of the subdomains of a name."""
@@ -126,7 +145,9 @@ class Claims:
         }
         if any(claim.stamp == new_stamp for claim in stamped):
             txn.put(_STAMP, pack(new_stamp), db=self._meta)
-        self._write("", vip, sorted(stamped, key=lambda claim: (claim.stamp, claim.name or "", claim.uid)), txn)
+        # A program that an earlier release has started may share its stamp with a private one. It is the earlier.
+        ordered = sorted(stamped, key=lambda claim: (claim.stamp, claim.name or "", claim.uid, claim.private))
+        self._write("", vip, ordered, txn)
         self._settle(vip, txn, replaced)
 
     def apply(self, changes: Mapping[str, Mapping[bytes, Sequence[Claim]]]) -> None:
@@ -174,7 +195,7 @@ class Claims:
             txn.put(_SETTLED, name.encode(), db=self._meta)
 
     def _write(self, host: str, vip: bytes, claims: Sequence[Claim], txn: Any) -> None:
-        fields = [[claim.name, claim.uid, claim.derived, claim.open, claim.stamp] for claim in claims]
+        fields = [claim.fields() for claim in claims]
         put_or_delete(txn, self._claims, vip + host_id(host), pack([host, fields]) if claims else None)
         if not host:
             put_or_delete(txn, self._own, vip, b"" if claims else None)
@@ -190,14 +211,17 @@ class Claims:
         for claim in admitted:
             if claim.name:
                 earliest_by_name.setdefault(claim.name, claim)
+        audience = private_claims.audience(admitted[0], admitted) if admitted else None
         for name in {*earliest_by_name, *(old_names or ())}:
-            self._set_address(name, vip, earliest_by_name.get(name), txn)
+            first = earliest_by_name.get(name)
+            of_name = None if first is None else audience or private_claims.audience(first, admitted)
+            self._set_address(name, vip, first, of_name, txn)
         if admitted:
             barred_ids = [
                 [OWN_HOST_ID if claim.host == this_host else host_id(claim.host), claim.name, claim.uid]
                 for claim in barred
             ]
-            txn.put(vip, pack([barred_ids, sorted(earliest_by_name)]), db=self._owners)
+            txn.put(vip, pack([barred_ids, sorted(earliest_by_name), *filter(None, [audience])]), db=self._owners)
         elif old_names is not None:
             txn.delete(vip, db=self._owners)
             self.on_released(vip, txn)
@@ -208,13 +232,13 @@ class Claims:
         for ended in {claim.name: claim for claim in replaced if claim.name in before - after}.values():
             self.on_ended(ended, txn)
 
-    def _set_address(self, name: str, vip: bytes, claim: Claim | None, txn: Any) -> None:
+    def _set_address(self, name: str, vip: bytes, claim: Claim | None, audience: list[int] | None, txn: Any) -> None:
         """Add a virtual IP to a name, or remove it if `claim` is None. A name resolves to the one claimed earliest."""
         key = _name_key(name)
         value = txn.get(key, db=self._names)
         addresses = [item for item in (unpack(value) if value is not None else []) if item[2] != vip]
         if claim is not None:
-            addresses.append([claim.stamp, claim.host, vip])
+            addresses.append([claim.stamp, claim.host, vip, *filter(None, [audience])])
         put_or_delete(txn, self._names, key, pack(sorted(addresses)) if addresses else None)
 
     def _all_claims(self, vip: bytes, this_host: str, txn: Any) -> list[Claim]:
@@ -246,7 +270,9 @@ def _name_key(name: str) -> bytes:
 
 def _decode(vip: bytes, value: bytes) -> list[Claim]:
     host, fields = unpack(value)
-    return [Claim(name, vip, uid, derived, open_, stamp, host) for name, uid, derived, open_, stamp in fields]
+    return [
+        Claim(name, vip, uid, derived, open_, stamp, host, *rest) for name, uid, derived, open_, stamp, *rest in fields
+    ]
 
 
 def visible_rows(rows: list[Service], barred: Barred, client: Identity | None) -> list[Service]:

@@ -60,7 +60,11 @@ class FaultMatcher:
         """Describe a destination with its names: those of its programs, its DNS names, and the client's aliases."""
         table = self._table
         vip, visible = vip_and_destination(client.identity, address)
-        is_program = vip == client.identity.vip or table.names_of(vip) is not None or bool(instances.at(table, vip))
+        is_program = (
+            vip == client.identity.vip
+            or table.is_claimed_for(vip, client.identity.uid)
+            or bool(instances.at(table, vip))
+        )
         names = set(self._program_names(client, visible, port, protocol))
         if not is_program:
             names.update(hosts_names(client.container, address))

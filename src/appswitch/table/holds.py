@@ -177,7 +177,8 @@ class HoldTable:
         hostname_address = txn.pop(_HOSTNAME + id_, db=self._database) or b""
         if self._is_in_use(claim, txn) or (rules := self._rules(txn)) is None:
             return
-        if rules.is_secure and _is_stopped(claim, self._records.get(STOPPED, id_.hex(), claim.host)):
+        # A hold applies to all users, so that of a private claim must not keep anybody from a real server.
+        if rules.is_secure and (claim.private or _is_stopped(claim, self._records.get(STOPPED, id_.hex(), claim.host))):
             rules = rules._replace(is_secure=False)
         self._put(rules.hold(claim, time.monotonic() + holds.HOLD_TIME, hostname_address), txn)
 

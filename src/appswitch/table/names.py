@@ -1,8 +1,9 @@
 """Resolves a name to a virtual IP, for DNS answers and for queries.
 
-For an ordinary program, a name means the same everywhere: `TableDirectory` looks it up. `matches` also considers who
-asks, because a container's name may be scoped by its Compose project or namespace (`db.shop` for `db`), and because
-some names are hidden from it (`containers/name_visibility.py`). A *claim* is a program's hold on a name and virtual IP.
+Most names mean the same everywhere: `TableDirectory` looks them up. `matches` also considers who asks, because a
+container's name may be scoped by its Compose project or namespace (`db.shop` for `db`), because some names are hidden
+from it (`containers/name_visibility.py`), and because a private claim is hidden from other users. A *claim* is a
+program's hold on a name and virtual IP.
 """
 
 from collections.abc import Iterable, Iterator
@@ -73,10 +74,10 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
 def exact_match(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
     """Look up the name in the client's project, and then as it is. Skip names that are hidden from the client."""
     if container is None:
-        vip = table.vip_of(name)
+        vip = table.vip_of(name, client.uid)
         return None if vip is None else Match(name, vip)
     for full_name in full_names(name, client, container):
-        vip = table.vip_of(full_name)
+        vip = table.vip_of(full_name, client.uid)
         if vip is None or (full_name != name and not _may_answer_to(table, name, _claimants(table, vip))):
             continue
         if name_visibility.is_stopped_here(table, client, container, name, vip):

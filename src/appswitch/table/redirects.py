@@ -50,7 +50,7 @@ def _to_host(table: Table, client: Identity, address: bytes, port: int, protocol
     hosts = table.host_addresses.at(address, limit=2)
     if len(hosts) != 1 or not (host := hosts[0].host) or hosts[0].has_native_server(port, protocol):
         return None
-    if table.names_of(address) is not None or table.reservations.at(address) is not None:
+    if table.is_claimed_for(address, client.uid) or table.reservations.at(address) is not None:
         return None
     users = {claim.uid for claim in table.claims(client.vip) if claim.host == host}
     owners = table.policy.owners()
@@ -72,7 +72,7 @@ def server_address(table: Table, client: Identity, address: bytes) -> bytes:
     """Return the address that the server sees on an open connection between programs, given the client's peer."""
     if (redirect := to_instance(table, address)) is not None:
         return redirect.destination
-    if table.names_of(address) is None and table.host_addresses.at(address, limit=1):
+    if not table.is_claimed_for(address, client.uid) and table.host_addresses.at(address, limit=1):
         return destination_for(client.vip, address)
     return address
 

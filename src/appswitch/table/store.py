@@ -248,7 +248,8 @@ class Table:
         """Return the instances at a virtual IP and port, this host's first, and whether any program has that IP.
 
         Instances whose claim to the IP has lost a conflict are visible only to clients with the same claim. `more` has
-        local instances that are not in the table but must be treated as if they were.
+        local instances that are not in the table but must be treated as if they were. An IP whose claims are private is
+        unclaimed for the clients of other users.
         """
         prefix = codec.service_prefix(vip, port, proto)
         with self._env.begin() as txn:
@@ -259,7 +260,9 @@ class Table:
                     if not key.startswith(prefix):
                         break
                     rows.append(decode_service(value))
-            barred = self._claims.barred(vip, txn)
+            barred = self._claims.barred(vip, txn, None if client is None or client.vip == vip else client.uid)
+        if barred is False:
+            return [], False
         if barred:
             rows = visible_rows(rows, barred, client)
         return rows, bool(rows) or barred is not None
@@ -624,9 +627,23 @@ class Table:
         # A reservation outlasts its claim for a moment, although the host is there and the program has merely ended.
         return hold if reservation is None or (hold and hold.claim.host == reservation.host) else reservation
 
-    def vip_of(self, name: str) -> bytes | None:
+    def vip_of(self, name: str, uid: int | None = None) -> bytes | None:
+        """Return the virtual IP of a name. With `uid`, other users' private claims do not count."""
         with self._env.begin() as txn:
-            return self._claims.vip_of(name, txn)
+            return self._claims.vip_of(name, txn, uid)
+
+    def audience(self, vip: bytes) -> list[int] | None:
+        """Return the only users whose programs see a virtual IP, or None if its claims are not private."""
+        with self._env.begin() as txn:
+            return self._claims.audience(vip, txn)
+
+    def is_hidden(self, vip: bytes, uid: int | None) -> bool:
+        """Return whether private claims hide a virtual IP from a user, or for None, from some users."""
+        return (audience := self.audience(vip)) is not None and uid not in audience
+
+    def is_claimed_for(self, vip: bytes, uid: int | None) -> bool:
+        """Return whether an address is a virtual IP for the programs of a user, or for None, of all users."""
+        return self.names_of(vip) is not None and not self.is_hidden(vip, uid)
 
     def vips_below(self, name: str) -> list[bytes]:
         """Return the virtual IPs of the subdomains of a name."""

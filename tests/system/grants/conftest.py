@@ -22,8 +22,9 @@ def internet(appswitch_command):
 def client_on(actor_on):
     """Starts an actor that knows HELPERS: `client_on(host, "git.test:22", options=[...])`."""
 
-    def start(host, *entries, name=None, options=()):
-        actor = actor_on(host, name, options=[*(f"--egress-allow={entry}" for entry in entries), *options])
+    def start(host, *entries, name=None, options=(), **keywords):
+        listed = [f"--egress-allow={entry}" for entry in entries]
+        actor = actor_on(host, name, options=[*listed, *options], **keywords)
         actor(HELPERS)
         return actor
 

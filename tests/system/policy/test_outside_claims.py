@@ -1,4 +1,7 @@
-"""Root's switch says so when an ordinary user's program hides a real address, and a policy prevents that."""
+"""Root's switch says so when an ordinary user's program hides a real address, and a policy prevents that.
+
+That takes an address in the virtual range, because any other serves only the program's own user.
+"""
 
 import os
 import signal
@@ -27,10 +30,16 @@ WITH_OWN_RUN = 'mount -t tmpfs -o mode=755 tmpfs /run && mkdir -p /run/systemd/r
 
 @pytest.fixture
 def host(hosts, appswitch_command):
-    """Root's shared switch, on a host with the networks 10.77.0.0/24 and fd77::/64, and a default route."""
+    """Root's shared switch, on a host with a network and a resolver in the virtual range, and a default route."""
     [host] = hosts(1, mode=SHARED)
-    host.namespace.ip("route replace default via 10.77.0.254")
-    up = [str(appswitch_command(modes.MYSELF)), "up", *SHARED.up_options, "--resolver=198.51.100.53"]
+    host.namespace.ip_batch("route replace default via 10.77.0.254", "address add 100.77.0.1/24 dev eth0")
+    up = [
+        str(appswitch_command(modes.MYSELF)),
+        "up",
+        *SHARED.up_options,
+        "--resolver=100.99.0.53",
+        "--range=100.64.0.0/10",
+    ]
     assert host.start(["unshare", "-m", "sh", "-c", WITH_OWN_RUN, *up], "up", modes.MYSELF).wait() == 0
     return host
 
@@ -55,63 +64,64 @@ def await_logged(host, address, count=1):
 
 
 def test_run_the_log_status_and_doctor_warn_and_keep_their_exit_codes(host):
-    assert start(host, "203.0.113.1").errors() == ""
-    assert host.check(["true"], ip="10.77.0.9", user=modes.MYSELF, status=0).stderr == ""
+    assert start(host, "100.88.0.1").errors() == ""
+    assert host.check(["true"], ip="100.77.0.9", user=modes.MYSELF, status=0).stderr == ""
+    assert "only programs of user" in start(host, "10.77.0.10").errors()
     assert host.ask("status")["warnings"] == []
     exit_codes = {command: host.control(command).returncode for command in ("status", "doctor")}
 
-    addresses = ("10.77.0.10", "fd77::10", host.address, "198.51.100.53")
+    addresses = ("100.77.0.10", "100.77.0.1", "100.99.0.53")
     for address in addresses:
         assert about(address) in start(host, address).errors()
         await_logged(host, address)
     for command, exit_code in exit_codes.items():
         output = " ".join(host.control(command, status=exit_code).stdout.split())
         assert all(about(address) in output for address in addresses)
-    assert about("10.77.0.11") in host.check(["true"], ip="::ffff:10.77.0.11", status=0).stderr
+    assert about("100.77.0.11") in host.check(["true"], ip="::ffff:100.77.0.11", status=0).stderr
 
 
 @with_compiled_parts
 def test_the_launcher_warns(host, appswitch_command):
     launcher = launcher_of(appswitch_command(modes.ORDINARY))
-    program = host.start(without_python(launcher, "--ip=10.77.0.10", "--", "echo", "started"), "run", modes.ORDINARY)
+    program = host.start(without_python(launcher, "--ip=100.77.0.10", "--", "echo", "started"), "run", modes.ORDINARY)
     assert (program.wait(), program.output()) == (0, "started\n")
-    assert about("10.77.0.10") in program.errors()
+    assert about("100.77.0.10") in program.errors()
 
 
 def test_an_application_warns(host):
-    (host.work / "app.toml").write_text('name = "mock"\nip = "10.77.0.10"\n[step]\nonce = "true"')
+    (host.work / "app.toml").write_text('name = "mock"\nip = "100.77.0.10"\n[step]\nonce = "true"')
     state = {"XDG_STATE_HOME": str(host.work)}
-    assert about("10.77.0.10") in host.control("app", "up", user=modes.ORDINARY, env=state, status=0).stdout
+    assert about("100.77.0.10") in host.control("app", "up", user=modes.ORDINARY, env=state, status=0).stdout
 
 
 def test_the_warning_follows_routes_resolvers_and_owners(host):
-    for address in ("203.0.113.1", "2001:db8::1", "198.51.100.54"):
+    for address in ("100.88.0.1", "100.66.0.1", "100.99.0.54"):
         assert start(host, address).errors() == ""
-    host.namespace.ip("address add 203.0.113.2/24 dev eth0")
-    await_logged(host, "203.0.113.1")
-    host.namespace.ip("route add 2001:db8::/32 dev eth0")
-    await_logged(host, "2001:db8::1")
+    host.namespace.ip("address add 100.88.0.2/24 dev eth0")
+    await_logged(host, "100.88.0.1")
+    host.namespace.ip("route add 100.66.0.0/16 dev eth0")
+    await_logged(host, "100.66.0.1")
 
-    apply(host, owner("ip = '10.77.0.0/24'", f"user = {modes.ORDINARY.uid}"))
-    assert start(host, "10.77.0.10").errors() == ""
-    apply(host, owner("ip = '203.0.113.0/24'", "user = 'root'") + owner("ip = '2001:db8::1'", "host = '*'"))
-    await_logged(host, "10.77.0.10")
+    apply(host, owner("ip = '100.77.0.0/24'", f"user = {modes.ORDINARY.uid}"))
+    assert start(host, "100.77.0.10").errors() == ""
+    apply(host, owner("ip = '100.88.0.0/24'", "user = 'root'") + owner("ip = '100.66.0.1'", "host = '*'"))
+    await_logged(host, "100.77.0.10")
     assert len(host.ask("status")["warnings"]) == 1
 
     os.kill(host.role("supervisor"), signal.SIGKILL)
-    await_logged(host, "10.77.0.10", 2)
-    Path(f"/proc/{host.role('supervisor')}/root/run/systemd/resolve/resolv.conf").write_text("nameserver 198.51.100.54")
-    await_logged(host, "198.51.100.54")
-    assert times_logged(host, "10.77.0.10") == 2
+    await_logged(host, "100.77.0.10", 2)
+    Path(f"/proc/{host.role('supervisor')}/root/run/systemd/resolve/resolv.conf").write_text("nameserver 100.99.0.54")
+    await_logged(host, "100.99.0.54")
+    assert times_logged(host, "100.77.0.10") == 2
 
 
 def test_status_warns_of_a_program_of_another_host(hosts):
     first, second = cluster = hosts(2, mode=SHARED)
     cluster.up()
-    first.namespace.ip("route add 203.0.113.0/24 dev eth0")
-    start(second, "203.0.113.1")
+    first.namespace.ip("route add 100.88.0.0/24 dev eth0")
+    start(second, "100.88.0.1")
     [warning] = wait_until(lambda: first.ask("status")["warnings"], lambda: "a warning")
-    assert f"on host {second.ask('status')['cluster']['name']} has the address 203.0.113.1," in warning
+    assert f"on host {second.ask('status')['cluster']['name']} has the address 100.88.0.1," in warning
 
 
 def test_the_manuals_policy_reserves_outside_addresses_and_names(host, udp_on):

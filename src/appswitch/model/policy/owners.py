@@ -165,6 +165,14 @@ class Owners:
             self._check(party, f"{subject} {name!r}", self._entries_for_name(name)) for name, _ in self._patterns
         )
 
+    def grants_name(self, party: Party, name: str) -> bool:
+        """Return whether an entry gives a name to the party's user and host. A name without an entry is only free."""
+        return any(entry.grants(party) for entry in self._entries_for_name(name))
+
+    def grants_address(self, party: Party, address: bytes) -> bool:
+        """Return the same for an address."""
+        return any(first <= address <= last and entry.grants(party) for (first, last), entry in self._networks)
+
     def covers_address(self, address: bytes) -> bool:
         """Return whether an entry reserves this address itself. An owner's choice of `--ip` for a name does not."""
         return address in self._derived or any(first <= address <= last for (first, last), _ in self._networks)

@@ -51,7 +51,7 @@ class NameViews:
         """Return the directory as the asker sees it, with its scope, its `--wait-for` names and its aliases."""
         view = self._directory
         if asker is not None and asker.identity is not None:
-            view = _ScopedDirectory(view, self._table, partial(find, asker))
+            view = _ScopedDirectory(view, self._table, partial(find, asker), asker.identity.uid)
         if asker is not None and asker.expected_names:
             view = WithExpectedNames(view, asker.expected_names)
         if with_reserved:
@@ -75,13 +75,14 @@ class _ScopedDirectory:
     directory: NameDirectory
     table: Table
     find: Callable[[str], names.Match | None]
+    uid: int
 
     def addresses(self, name: str) -> list[str] | None:
         match = self.find(name)
         return None if match is None else [unpack(instances.address_of(self.table, *match))]
 
     def names(self, address: str) -> list[str]:
-        return self.directory.names(address)
+        return [] if self.table.is_hidden(vip_behind(pack(address)), self.uid) else self.directory.names(address)
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
         match = self.find(name)

@@ -58,7 +58,7 @@ class Pings:
             program.write(echo.reply(packet))
         elif instance is not None:
             self._to_name(program, packet, PingedName(instance.vip, instance.programs))
-        elif self._table.names_of(vip) is None:
+        elif not self._table.is_claimed_for(vip, identity.uid):
             self._to_address(program, packet, address, self._decide(program, address))
         elif not self._to_neighbour(program, packet, address):
             self._to_name(program, packet, PingedName(vip))

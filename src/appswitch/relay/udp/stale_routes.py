@@ -50,7 +50,8 @@ class StaleRoutes:
         if self._receivers.has_named_receiver(program, packet.four_tuple):
             return False
         address = table_form(packet.destination)
-        return self._table.names_of(address) is None and self._table.reservations.at(address) is None
+        is_claimed = self._table.is_claimed_for(address, program.caller.identity.uid)
+        return not is_claimed and self._table.reservations.at(address) is None
 
     def _has_better_instance(self, program: RelayProgram, sent: FourTuple, key: bytes) -> bool:
         """Return whether another instance can take over from one that fails its health check."""

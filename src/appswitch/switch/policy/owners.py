@@ -4,13 +4,18 @@ These entries reserve names, addresses and tags for certain users and hosts. A p
 model/policy/owners.py makes the decisions; this module applies them to `run` and `tag`.
 """
 
+import os
 from collections.abc import Iterable
+from ipaddress import IPv4Network
 
+from appswitch import previous_release
+from appswitch.model import private_claims
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
+from appswitch.model.private_claims import Ungranted
 from appswitch.switch.policy import users
 from appswitch.switch.program_request import ProgramRequest
 from appswitch.switch.registry import ProgramEntry
@@ -24,6 +29,25 @@ def refusal(table: Table, entry: ProgramEntry) -> Verdict | None:
         names.append(entry.container.alias)
         routed = [pack(attachment.address) for attachment in entry.container.attachments if attachment.routed]
     return table.policy.owners().refusal(_party(table, entry.identity), names, routed)
+
+
+def ungranted(table: Table, entry: ProgramEntry, virtual_range: IPv4Network) -> Ungranted:
+    """Return what makes a program's claims private. Only root's switch is shared, and root starts the containers."""
+    is_users = os.geteuid() == 0 and entry.claimant != 0 and entry.container is None
+    if not is_users or entry.release <= previous_release.WITHOUT_PRIVATE_CLAIMS:
+        return Ungranted()
+    claimant = table.policy.claimant("", entry.claimant)
+    return private_claims.ungranted(entry.identity, entry.hostname, claimant, table.policy.owners(), virtual_range)
+
+
+def settle_privacy(table: Table, entry: ProgramEntry, virtual_range: IPv4Network) -> list[str]:
+    """Decide whether a new program's claims are private. Return a warning if not every user can reach it."""
+    claims = ungranted(table, entry, virtual_range)
+    entry.is_private = bool(claims)
+    if claims:
+        return [private_claims.warning(claims, table.policy.claimant("", entry.claimant))]
+    joined = table.audience(entry.identity.vip)
+    return [private_claims.joining_warning(sorted({*joined, entry.claimant}))] if joined else []
 
 
 def url_refusal(table: Table, name: str, uid: int) -> Verdict | None:

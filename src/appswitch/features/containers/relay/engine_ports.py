@@ -284,7 +284,7 @@ class EnginePorts:
         An engine's network may overlap the virtual range, so its own addresses are accepted. A container without keys
         accepts all of the range that no name holds.
         """
-        _, is_programs_address = self._table.lookup(client, 0, UDP)
+        _, is_programs_address = self._table.lookup(client, 0, UDP, program.identity)
         if is_programs_address or is_loopback(client) or self._table.reservations.at(client) is not None:
             return True
         if takes_range_as_outside(program.container, client):

@@ -194,6 +194,8 @@ class RouteMaps:
             return self._service_routes(client, vip, found[0].vip, instances(found[0].vip), claimed=True)
         rows = instances(vip)
         claimed = self._table.names_of(vip) is not None
+        if claimed and vip != client.identity.vip and self._table.is_hidden(vip, client.identity.uid):
+            claimed, rows = False, []
         if not claimed and vip != client.identity.vip and (reserved := self._table.reservation_at(vip)) is not None:
             if not isinstance(reserved, Hold):
                 return routes.for_reserved_address(vip)

@@ -1,7 +1,7 @@
 """Withdraws running programs' *claims* (name and address) that the policy reserves for others, and restores them.
 
 A withdrawn claim is not in the service table, so it gets no DNS answer and does not block the rightful owner.
-`policy.verdict` denies the program's connections.
+`policy.verdict` denies the program's connections. The owners also decide which claims are private.
 """
 
 import logging
@@ -11,6 +11,7 @@ from contextlib import closing
 
 from appswitch.linux.events.timers import Timer
 from appswitch.model.identity import Claim
+from appswitch.switch.policy.owners import ungranted
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.table import changes
 from appswitch.table.store import Table
@@ -41,6 +42,10 @@ class Ownership:
 
     def refresh(self, table: Table) -> None:
         """Check all claims against the policy, and write those that have changed. Raises OSError on failure."""
+        for entry in self._registry.entries.values():
+            if (is_private := bool(ungranted(table, entry, self._registry.network))) != entry.is_private:
+                entry.is_private = is_private
+                self._stale.add(entry.identity.vip)
         owners, claimant = table.policy.owners(), table.policy.claimant
         withdrawn: set[Claim] = set()
         for claim in self._registry.wanted_claims() if owners else ():

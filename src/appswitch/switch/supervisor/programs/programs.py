@@ -236,7 +236,7 @@ class Programs:
             warnings = [] if denied else self._complete(table, entry, client.uid)
         warnings += self._reserve_ports(entry, client.uid)
         client.entry = entry
-        warnings += self._outside_claims.admit(entry.identity)
+        warnings += [] if entry.is_private else self._outside_claims.admit(entry.identity)
         self.pool.sample_load()
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.reset_timeout(client)
@@ -296,6 +296,7 @@ class Programs:
         try:
             warnings = [warning for extension in self.extensions for warning in extension.admit(entry, client_uid)]
             owners.check_program(table, entry)
+            warnings += owners.settle_privacy(table, entry, self._registry.network)
             instance_addresses.assign_to_new(table, self._registry, entry)
             return warnings
         except Refusal, OSError:
