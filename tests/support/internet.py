@@ -79,21 +79,26 @@ class Internet(Hosts):
         for port in ports:
             self._listen(address, port, bytes, bytes)
 
-    def serve_dns(self, address: str) -> None:
+    def serve_dns(self, address: str, records: Mapping[str, list[str]] | None = None) -> None:
+        """Answer at this address, from `records` in place of the common ones."""
+
+        def over_udp(query: bytes) -> bytes:
+            return self._answer(query, self.records if records is None else records)
+
         def over_tcp(data: bytes) -> bytes:
-            answer = self._answer(data[2:])
+            answer = over_udp(data[2:])
             return len(answer).to_bytes(2) + answer
 
         self.add_address(address)
-        self._listen(address, 53, over_tcp, self._answer)
+        self._listen(address, 53, over_tcp, over_udp)
 
-    def _answer(self, query: bytes) -> bytes:
+    def _answer(self, query: bytes, records: Mapping[str, list[str]]) -> bytes:
         request = dnslib.DNSRecord.parse(query)
         reply, name = request.reply(), str(request.q.qname).lower().rstrip(".")
         self.asked.append(name)
         while name:
             owner, name = name, ""
-            values = self.records.get(owner, self.records.get("*." + owner.partition(".")[2]))
+            values = records.get(owner, records.get("*." + owner.partition(".")[2]))
             if values is None:
                 reply.header.rcode = dnslib.RCODE.NXDOMAIN
             for value in values or ():

@@ -64,6 +64,7 @@ class Forwarder:
         attempt: Callable[[Send, OnResponse], UpstreamAttempt] | None = None,
         cache: Cache | None = None,
     ) -> None:
+        self._loop = loop
         self._attempt = attempt or partial(open_socket, loop)
         self._stats, self._clock = stats, loop.now
         self._fixed_servers = None if upstreams is None else tuple(parse_server(text) for text in upstreams)
@@ -75,6 +76,10 @@ class Forwarder:
 
     def __len__(self) -> int:
         return len(self._inquiries)
+
+    def for_server(self, address: str) -> Forwarder:
+        """Return a new forwarder that asks only this server, with the same options and a cache of its own."""
+        return Forwarder(self._loop, self._stats, [address], host=self._host)
 
     def submit(
         self, query: bytes, owner: Hashable, over_tcp: bool, deliver: OnAnswer, servers: ResolvConf | None = None

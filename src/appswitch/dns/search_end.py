@@ -6,9 +6,10 @@ has two *markers* between our domain and the host's, which only such a search re
 
 1. glibc stops at any answer that has a record. So the answer at the first marker has a CNAME (`with_cname`).
 2. Go and c-ares stop only at an address. Their query at the second marker announces those that follow
-   (`AnnouncedQueries`), and the switch answers these itself.
+   (`AnnouncedQueries`). Any such query may also be a lookup of the full name, so all get SERVFAIL for a while.
 
-Where the list has no markers, as in the file of a container's engine, the name's own empty answer gets the CNAME.
+Where the list has no markers, as in the file of a container's engine, the name's own empty answer gets the CNAME. If
+the switch's own list is too long for them, a stranger's address for such a search is replaced by SERVFAIL.
 """
 
 import struct
@@ -19,7 +20,7 @@ from appswitch.dns import upstream
 from appswitch.dns.answers import SAME_NAME_LABEL, TTL
 from appswitch.limits.bounded_dict import BoundedDict
 
-#: Seconds after which a search that has not sent an announced query counts as cancelled.
+#: Seconds within which a search sends the queries that it has announced.
 ANNOUNCEMENT_LIFETIME = 5.0
 #: The number of different announced queries. Beyond it, the oldest is forgotten, and would be forwarded.
 _MAX_ANNOUNCED = 16384
@@ -77,25 +78,20 @@ def short_names(name: str, domains: Sequence[str]) -> list[str]:
     return [name.removesuffix(f".{domain}") for domain in domains if name.endswith(f".{domain}")]
 
 
+def without_stranger(query: bytes, answer: bytes) -> bytes:
+    """Return a server's answer if it has no record, and otherwise SERVFAIL."""
+    _, flags, _, records, *_ = dns.HEADER.unpack_from(answer)
+    return dns.error(query, dns.SERVFAIL) if records or flags & dns.TC else answer
+
+
 class AnnouncedQueries:
-    """Counts the queries that searches are about to send. Several threads may search for the same name at once."""
+    """The queries that searches are about to send. One that arrives stays announced, because it may be another's."""
 
     def __init__(self) -> None:
-        #: How many are due, and until when.
-        self._due = BoundedDict[Hashable, tuple[int, float]](_MAX_ANNOUNCED)
+        self._due_until = BoundedDict[Hashable, float](_MAX_ANNOUNCED)
 
     def add(self, query: Hashable, now: float) -> None:
-        self._due[query] = self._count(query, now) + 1, now + ANNOUNCEMENT_LIFETIME
+        self._due_until[query] = now + ANNOUNCEMENT_LIFETIME
 
     def is_due(self, query: Hashable, now: float) -> bool:
-        return self._count(query, now) > 0
-
-    def remove(self, query: Hashable) -> None:
-        """Note that one of the announced queries has arrived."""
-        count, until = self._due.pop(query)
-        if count > 1:
-            self._due[query] = count - 1, until
-
-    def _count(self, query: Hashable, now: float) -> int:
-        count, until = self._due.get(query, (0, now))
-        return count if now < until else 0
+        return now < self._due_until.get(query, now)

@@ -23,6 +23,7 @@ from appswitch.linux.network import device, ethernet
 from appswitch.linux.network.vnet import FINISHED, Unfinished
 from appswitch.linux.process import credentials
 from appswitch.linux.sockets.sockopt import (
+    DNS_PORT,
     IP_MTU_DISCOVER,
     IPV6_DONTFRAG,
     IPV6_MTU_DISCOVER,
@@ -134,6 +135,8 @@ class RelayProgram:
             self.addresses.add(packed(self.identity.source4))  # even with an IPv6 virtual IP, it has an IPv4 address
         #: The sockets at port 53 of its loopback, on which the relay answers DNS, and their kernel ids.
         self.dns_sockets = [sockets[fd] for fd in message.dns]
+        #: Whether it has bound that port itself, so that 127.0.0.1 and ::1 are its own there.
+        self.serves_dns = False
         self.dns_cookies = {
             int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder) for sock in self.dns_sockets
         }
@@ -367,7 +370,12 @@ class RelayProgram:
 
     def has_socket_for(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
         """Return whether one of its sockets would receive such a datagram. Assume so if the kernel cannot be asked."""
-        return self.diag is None or self.diag.has_receiver(source, source_port, destination, port)
+        if self.diag is None:
+            return True
+        four_tuple = source, source_port, destination, port
+        if port == DNS_PORT and self.container is None and self.diag.receiver_cookie(*four_tuple) in self.dns_cookies:
+            return False  # that is the relay's own socket
+        return self.diag.has_receiver(*four_tuple)
 
     def service_row(self, port: int, bound: bytes) -> Service:
         """Describe its UDP port at the address `bound` (in table form) as an entry of the service table."""

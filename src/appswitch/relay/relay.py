@@ -30,6 +30,7 @@ from appswitch.linux.network.vnet import FINISHED
 from appswitch.linux.process import vitals
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import show, unpack
+from appswitch.model.options.dns_forward import AUTO
 from appswitch.relay.container_hooks import ContainerHooks
 from appswitch.relay.device_queue import DeviceQueue
 from appswitch.relay.dns.filtering import DnsFilter
@@ -73,7 +74,7 @@ class Relay:
         upstreams: list[str] | None,
         stats: Stats,
         host_file: str = resolv_conf.HOST_PATH,
-        filters_all: bool = False,
+        dns_forward: str = AUTO,
         outside_addresses: tuple[str, ...] = (),
         containers: type[ContainerHooks] = ContainerHooks,
         core: ModuleType | None = None,
@@ -83,12 +84,12 @@ class Relay:
         `directory` has the DNS names of the service table `table`. `virtual_range` is in CIDR notation. `run_dir`
         receives the socket for DNS over TCP, and the resolv.conf that programs see. `upstreams` are numeric addresses
         to query instead of the resolvers in `host_file`, the host's resolv.conf, which is reread when it changes.
-        `filters_all` is the setting `--dns-forward allowed`. `core` is the compiled core, if it is to be used.
+        `dns_forward` is the setting of that name. `core` is the compiled core, if it is to be used.
         """
         self._control = control
         self._stats = stats
         host_resolvers = resolv_conf.HostResolverAddresses(upstreams or (), host_file)
-        self._interception = DnsInterception(table, virtual_range, host_resolvers)
+        self._interception = DnsInterception(table, virtual_range, host_resolvers, dns_forward)
         self._loop = loop = EventLoop()
         self._programs = SharedDevices()
         self._queues: dict[RelayProgram, DeviceQueue] = {}
@@ -113,9 +114,11 @@ class Relay:
         self._containers = self._udp.containers
 
         gateways = self._udp.gateways if upstreams is None else None
-        self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._containers.chosen_dns_server)
+        self._resolvers = Resolvers(
+            loop, stats, host_forwarder, gateways, self._containers.chosen_dns_server, self._interception.is_chosen
+        )
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
-        dns_filter = DnsFilter(table, self._udp.outcomes, resolver_file.search_domains, is_strict=filters_all)
+        dns_filter = DnsFilter(table, self._udp.outcomes, resolver_file.search_domains, dns_forward)
         self._queries = DnsQueries(
             loop,
             directory,
@@ -127,8 +130,11 @@ class Relay:
             resolver_file,
             self._containers.dns_steps,
             virtual_range,
+            self._interception.is_stranger,
         )
-        self._dns = DnsServer(loop, table, stats, self._programs, self._queries, self._interception, run_dir)
+        self._dns = DnsServer(
+            loop, table, stats, self._programs, self._queries, self._interception, run_dir, self._datagrams.forward
+        )
 
         self._restart = Restart(self._programs, self._udp, self._dns, self._kept)
         self._shortage = ShortageRecovery(loop.call_later, log, self._exit_for_restart)
@@ -387,9 +393,7 @@ class Relay:
     def _intercepts(self, program: RelayProgram, query: packets.Packet) -> bool:
         """Return whether the relay itself answers a datagram to port 53."""
         address = packets.table_form(query.destination)
-        if not self._interception.applies(program.container, address, direct_dns=program.direct_dns):
-            return False
-        return not is_own_server(program, query)
+        return self._dns.answers_at(program, address) and not is_own_server(program, query)
 
     def _refuse(self, program: RelayProgram, packet: packets.Packet) -> None:
         """Reject a packet that the relay does not forward, with an ICMP error or a TCP reset."""

@@ -4,6 +4,7 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 from appswitch.model.apps.opening import Opening
+from appswitch.model.options import dns_forward as dns_forwarding
 from appswitch.model.options.exposure import Exposure
 from appswitch.model.options.health import Check
 from appswitch.model.options.host_ports import HostPorts
@@ -94,6 +95,10 @@ class ProgramOptions:
         return self.restart_calls == ALWAYS or self.traps_epoll
 
     @property
+    def restricts_egress(self) -> bool:
+        return self.enforces_allow_list or self.egress == "deny"
+
+    @property
     def enforces_allow_list(self) -> bool:
         """Whether it has an allow list that is enforced."""
         return bool(self.egress_allow) and not self.egress_audit
@@ -153,6 +158,7 @@ class WorkerSettings:
     outside_addresses: tuple[str, ...] = ()
     #: The descriptor of the epoll reader's program (linux/bpf/epoll_reader/), or -1.
     epoll_reader: int = -1
+    dns_forward: str = dns_forwarding.AUTO
 
     @property
     def table(self) -> str:

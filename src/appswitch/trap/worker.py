@@ -209,7 +209,9 @@ class Worker:
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
         host_resolvers = HostResolverAddresses(settings.upstreams)
-        self.dns_interception = DnsInterception(self.table, settings.virtual_range, host_resolvers)
+        self.dns_interception = DnsInterception(
+            self.table, settings.virtual_range, host_resolvers, settings.dns_forward
+        )
         self.added_devices = AddedDevices(self.events, self.decisions, self.notices)
         self.blocked_hosts = BlockedHosts(self.table)  # the nodes that only the pod network reaches
         #: The extensions' `is_program_listener`.

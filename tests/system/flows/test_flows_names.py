@@ -42,7 +42,8 @@ def switch(appswitch_command):
         server.start()
         try:
             with closing(Switch(modes.possible()[0], appswitch_command)) as made:
-                made.up("--workers", "1", "--resolver", f"127.0.0.1:{sock.getsockname()[1]}")
+                resolver = f"127.0.0.1:{sock.getsockname()[1]}"
+                made.up("--workers", "1", "--resolver", resolver, "--dns-forward", "all")  # even for --egress deny
                 yield made
         finally:
             sock.sendto(b"", sock.getsockname())

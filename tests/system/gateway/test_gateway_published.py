@@ -98,10 +98,10 @@ def test_a_client_whose_own_port_is_53(edge, actor_on):
         assert sock.recv(100).startswith(f"dns {OUTSIDE4} ".encode())
 
 
-def test_port_53_has_one_server_and_loopback_stays_the_resolvers(edge, actor_on):
+def test_port_53_has_one_server_and_the_stub_address_stays_the_resolvers(edge, actor_on):
     server = actor_on(edge.a, "only")
     server("first, second = socket(AF_INET, SOCK_DGRAM), socket(AF_INET, SOCK_DGRAM)")
-    assert server.errno("second.bind(('127.0.0.1', 53))") == "EADDRINUSE"
+    assert server.errno("second.bind(('127.0.0.53', 53))") == "EADDRINUSE"
     server("first.bind(('0.0.0.0', 53))")
     assert server.errno("second.bind(('0.0.0.0', 53))") == "EADDRINUSE"
     [row] = edge.a.wait_service("only", 53)

@@ -248,7 +248,7 @@ def test_only_earlier_peers_of_open_sockets_get_in(edge, program, outside):
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("server", ["127.0.0.1", "192.0.2.53"], ids=["loopback", "device"])
+@pytest.mark.parametrize("server", ["127.0.0.1", "100.64.0.53"], ids=["loopback", "device"])
 def test_a_dns_query_that_waits_for_its_server_is_answered(edge, program, server):
     client, query = program(edge.g1), dnslib.DNSRecord.question(f"slow{len(server)}.test")
     with edge.new_socket(OUTSIDE4, SOCK_DGRAM) as resolver:

@@ -20,7 +20,7 @@ from system.grants.world import (
 
 pytestmark = [pytest.mark.slow, pytest.mark.not_in("secure", reason="has one host")]
 
-NXDOMAIN = 3
+NXDOMAIN, REFUSED = 3, 5
 
 
 @pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
@@ -64,8 +64,8 @@ def test_no_other_query_leaves(internet, client_on):
             client(f"socket.socket(type=socket.SOCK_DGRAM).sendto(question(['evil', 'local']), {multicast})")
         assert client("reach('secret')") == UNKNOWN  # also with the search domain
         assert (destinations(packets()), internet.asked) == (set(), [])
-        # A listed name is resolved by the host's resolver, whichever server the program asks.
-        assert client(f"[rcode('www.site.test', {OTHER_DNS!r}), reach('wiki')]") == [0, OPEN]
+        # Even a listed name is refused at another server, and no resolver answers in that one's place.
+        assert client(f"[rcode('www.site.test', {OTHER_DNS!r}), reach('wiki')]") == [REFUSED, OPEN]
         assert destinations(packets()) == {RESOLVER, GIT4}
 
 

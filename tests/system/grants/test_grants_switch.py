@@ -92,7 +92,7 @@ POLICY = (
 )
 
 
-def test_a_policy_allows_by_domain_and_forwards_dns_unless_told_otherwise(appswitch_command, client_on):
+def test_a_policy_allows_by_domain_and_decides_who_looks_up_outside_names(appswitch_command, client_on):
     with world(appswitch_command, mode=modes.MODES[1]) as internet:
         host = internet[0]
         host.up()
@@ -101,20 +101,32 @@ def test_a_policy_allows_by_domain_and_forwards_dns_unless_told_otherwise(appswi
         api(f"named = {BOTH.format('db.site.test')}; [echoes(each) for each in named]")
         apply(host, rule("deny", server="domain = 'db.site.test'"), "--cut")
         assert "ok" not in api("[echoes(each) for each in named]")
-        apply(host, POLICY, "--cut")
+        assert "keep their lookups" in apply(host, POLICY, "--cut").stdout
         assert api("[echoes(each) == 'ok' for each in held]") == [True, True, False, False]
         assert api(f"[reach({GIT4!r}), reach('git.test', 8), reach('evil.test')]") == [OPEN, DENIED, DENIED]
-        assert other("reach('git.test')") == api("reach('db.site.test')") == DENIED
+        assert other(f"reach({GIT4!r})") == api("reach('db.site.test')") == DENIED
         assert (PRIVATE, 7) in denials(host, "api")
         assert api(f"[reach('www.site.test'), reach('shared.test'), reach({CDN!r})]") == [OPEN, DENIED, DENIED]
         listed = client_on(host, "evil.test", "git.test", name="api")  # both must allow
         assert listed("[reach('git.test'), reach('evil.test'), reach('www.site.test')]") == [OPEN, DENIED, UNKNOWN]
-        assert client_on(host, options=["--egress", "deny"])("rcode('evil.test')") == 0
-        assert "set dns-forward to allowed" in host.control("doctor").stdout
+
+        internet.asked.clear()
+        closed = client_on(host, name="api", options=["--egress", "deny"])
+        assert other("reach('git.test')") == closed("reach('shared.test')") == UNKNOWN
+        assert (other("rcode('api')"), internet.asked) == (0, [])
+        assert denials(host, "api")["shared.test", 0].endswith("use --egress-allow shared.test instead")
+        advised = denials(host, "other")["git.test", 0].partition("add the rule ")[2]
+        apply(host, f"default = 'deny'\nrule = [{{ {advised} }}]\n")
+        assert other("reach('git.test')") == OPEN
+
+        host.cli("down", "--force")
+        host.up("--dns-forward", "all")
+        assert closed("rcode('evil.test')") == 0
+        assert "set dns-forward to auto" in host.control("doctor").stdout
 
         host.cli("down", "--force")
         host.up("--dns-forward", "allowed")
-        apply(host, POLICY)
+        assert "keep their lookups" not in apply(host, POLICY).stdout
         internet.asked.clear()
         assert api("[reach('git.test'), reach('evil.test'), reach('shared.test')]") == [OPEN, UNKNOWN, UNKNOWN]
         assert other("reach('git.test')") == listed("reach('www.site.test')") == UNKNOWN

@@ -202,7 +202,7 @@ def test_egress_and_dns(lab, host, kernel_on):
     assert client(f"outcome('{OUTSIDE}', 444)") == "ECONNREFUSED"
     await_flow(host, destination=OUTSIDE, port=444, verdict="refused")
     query = bytes.fromhex("000101000001000000000000") + b"\2me\x09appswitch\0\0\1\0\1"
-    client(f"dns = call('{OUTSIDE}', 53); dns.sendall({len(query).to_bytes(2) + query!r})")
+    client(f"dns = call('100.64.0.53', 53); dns.sendall({len(query).to_bytes(2) + query!r})")
     assert client("inet_ntoa(dns.recv(512)[-4:])") == "10.9.0.2"
 
 

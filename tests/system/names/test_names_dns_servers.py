@@ -10,7 +10,6 @@ from support.program import wait_until
 from system.grants.conftest import client_on, sandbox_on
 from system.grants.world import DENIED, GIT4, HELPERS, OPEN, denials, world
 from system.kernel.using import KERNEL, need_hooks
-from system.names.ending import held
 from system.secure.using import ECHO
 
 __all__ = ["client_on", "sandbox_on"]
@@ -81,36 +80,44 @@ def test_each_generator_serves_and_asks(internet, server_on, client_on, generato
         assert (ask(client, "127.0.0.1"), ask(client, "100.64.0.53")) == (INTERCEPTED, INTERCEPTED)
 
 
-def test_a_program_of_the_same_name_reaches_it_at_their_address_but_not_on_loopback(internet, server_on, client_on):
+@pytest.mark.security
+def test_programs_of_the_same_name_reach_it_at_their_address_and_on_loopback(internet, server_on, client_on):
+    early = client_on(internet[0], name="shared")
+    assert early("{is_echoed('127.0.0.1', False) for _ in range(3)} == {False}")
+    early("stream = connected('127.0.0.1', 53); query = question(['git', 'test'])")
+    exchange = "stream.send(len(query).to_bytes(2) + query) and len(stream.recv(4096))"
+    assert early(exchange) > 0
+
     server = server_on(internet[0], "shared", internet)
     server(HELPERS)
-    for client in (server, *(client_on(host, name="shared") for host in internet)):
+    assert early(exchange) == 0
+    for client in (server, early, client_on(internet[1], name="shared")):
         wait_until(lambda client=client: outcomes(client, "shared") == OPEN, lambda: "the server's echo")
-        assert ask(client, "127.0.0.1") == INTERCEPTED
+        assert (ask(client, "127.0.0.1"), ask(client, "127.0.0.53")) == (REACHED, INTERCEPTED)
+    server.close()
+    wait_until(lambda: not rows(internet[0], "shared"), lambda: "the end of the server")
+    assert outcomes(early, "127.0.0.1") == REFUSED
 
 
-def test_repeated_answers_end_when_the_server_starts_and_do_not_return_while_it_restarts(
-    internet, server_on, client_on
-):
+@pytest.mark.parametrize("address", ["127.0.0.1", "::1"])
+def test_a_server_may_bind_only_loopback(internet, client_on, address):
+    name = "local6" if ":" in address else "local4"
+    server, client = (client_on(internet[0], name=name) for _ in range(2))
+    server(f"sock = socket.socket({'socket.AF_INET6' if ':' in address else 'socket.AF_INET'}, socket.SOCK_DGRAM)")
+    server(f"sock.bind(({address!r}, 53))")
+    internet[0].wait_service(name, 53)
+    server.begin("sock.sendto(*sock.recvfrom(512))")
+    assert client(f"is_echoed({address!r}, False)")
+    assert server.end() > 0
+
+
+def test_a_program_without_a_dns_server_refuses_queries(internet, server_on, client_on):
     host, address = internet[0], "100.64.53.2"
     client = client_on(host)
-    assert client(f"{{is_echoed({address!r}, False) for _ in range(200)}} == {{False}}")
-    server = server_on(host, "flaky", ip=address)
-    assert ask(client, address) == REACHED
-    server.close()
-    wait_until(lambda: "flaky" in held(host), lambda: "the end of the server")
+    client_on(host, name="flaky", options=[f"--ip={address}"])("pass")
     assert outcomes(client, address) == REFUSED
-    host.cli("reservations", "release", "flaky")
-    assert ask(client, address) == INTERCEPTED
-
-
-def test_a_connection_that_the_switch_has_taken_ends_when_the_server_starts(internet, server_on, client_on):
-    client = client_on(internet[0])
-    client("early = connected('100.64.53.3', 53); query = question(['git', 'test'])")
-    exchange = "early.send(len(query).to_bytes(2) + query) and len(early.recv(4096))"
-    assert client(exchange) > 0
-    server_on(internet[0], "tardy", ip="100.64.53.3")
-    assert (client(exchange), ask(client, "100.64.53.3")) == (0, REACHED)
+    server_on(host, "flaky", ip=address)
+    assert ask(client, address) == REACHED
 
 
 def test_a_client_waits_for_its_server(internet, server_on, client_on):

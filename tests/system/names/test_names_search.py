@@ -24,6 +24,8 @@ DB, DOTTED, SIX = "100.64.7.7", "100.64.7.8", "fd00::7"
 STRANGER4, STRANGER6 = "192.0.2.66", "2001:db8::66"
 #: Enough for the relay, and then for the kernel, to repeat the answers.
 REPEATS = 100
+#: c-ares ends its search at the SERVFAIL for its next step, and then reports this.
+C_ARES_SERVFAIL = "Could not contact DNS servers"
 
 
 @pytest.fixture(scope="module")
@@ -52,7 +54,9 @@ def results(host, program, *questions, options=()):
 def test_a_search_for_a_missing_family_finds_no_stranger(internet, resolver_program, library):
     questions = ["6:db", "6:DB", "6:db.prod", "6:db.appswitch", "6:instances.db", "4:six", "6:ended"]
     internet.asked.clear()
-    assert results(internet[0], resolver_program(library), *questions) == ["none"] * len(questions)
+    found = results(internet[0], resolver_program(library), *questions)
+    failures = {"none", C_ARES_SERVFAIL} if library == "c-ares" else {"none"}
+    assert (len(found), set(found) - failures) == (len(questions), set())
     assert internet.asked == []
     assert results(internet[0], resolver_program(library), "6:other") == [f"other.corp.test {STRANGER6}"]
 
@@ -68,7 +72,12 @@ def test_the_canonical_name_is_the_programs_own(internet, resolver_program, libr
 @pytest.mark.parametrize("name", ["db", "ended"])
 def test_short_and_full_names_keep_their_meanings_in_repeated_answers(internet, resolver_program, library, name):
     found = results(internet[0], resolver_program(library), *[f"6:{name}", f"6:{name}.corp.test"] * REPEATS)
-    assert found == ["none", f"{name}.corp.test {STRANGER6}"] * REPEATS
+    short, full = set(found[::2]), set(found[1::2])
+    if library in ("glibc", "musl"):
+        assert (short, full) == ({"none"}, {f"{name}.corp.test {STRANGER6}"})
+    else:  # their next step looks like a lookup of the full name, so both may fail
+        assert not [result for result in short if STRANGER6 in result]
+        assert "none" not in full
 
 
 def test_threads_look_up_both_names_at_once(internet, python, public):
@@ -121,7 +130,8 @@ def test_a_search_for_another_type_ends_too(internet):
     assert internet.asked == []
 
 
-def test_the_steps_after_the_second_marker_get_an_answer_that_c_ares_does_not_cache(internet):
+@pytest.mark.security
+def test_every_query_that_may_follow_the_second_marker_fails(internet):
     questions = [
         "db.end2.localhost.appswitch",
         "AAAA",
@@ -133,7 +143,7 @@ def test_the_steps_after_the_second_marker_get_an_answer_that_c_ares_does_not_ca
         "AAAA",
     ]
     printed = "".join(results(internet[0], need("dig"), "+noall", "+comments", *questions))
-    assert re.findall(r"status: (\w+)", printed) == ["NXDOMAIN"] * 3 + ["NOERROR"]
+    assert re.findall(r"status: (\w+)", printed) == ["NXDOMAIN"] + ["SERVFAIL"] * 3
 
 
 def test_a_query_for_the_name_itself_gets_no_cname(internet):
@@ -147,11 +157,14 @@ def test_no_client_may_cache_the_answer_that_a_search_must_not_find(internet):
 
 
 @pytest.mark.security
-def test_glibc_stops_although_a_long_search_list_has_no_room_for_the_markers(appswitch_command, resolver_program):
+def test_no_search_finds_a_stranger_although_a_long_list_has_no_room_for_the_markers(
+    appswitch_command, resolver_program
+):
     with world(appswitch_command) as internet:
         [host] = internet
-        internet.records["*.corp.test"] = [STRANGER6]
+        internet.records["*.corp.test"] = [STRANGER4, STRANGER6]
         host.resolv_conf.write_text(f"nameserver {RESOLVER}\nsearch a.test b.test c.test d.test e.test corp.test\n")
         host.up()
-        found = results(host, resolver_program("glibc"), "6:db", "6:db.corp.test", options=["--name=db"])
-        assert found == ["none", f"db.corp.test {STRANGER6}"]
+        found = results(host, resolver_program("glibc"), "6:db", "0:db.corp.test", "6:web", options=["--name=db"])
+        assert found == ["none", f"db.corp.test {STRANGER4}", f"web.corp.test {STRANGER6}"]
+        assert results(host, resolver_program("go"), "6:db", options=["--name=db"]) == ["none"]

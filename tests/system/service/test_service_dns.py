@@ -148,10 +148,8 @@ def questions(cases: list[tuple[list[str], tuple[str, list[str]]]]) -> list[str]
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", [[], ["+tcp"]], ids=["udp", "tcp"])
-@pytest.mark.parametrize(
-    "server", [None, "8.8.8.8", "127.0.0.1", "2001:4860:4860::8888", "::1"], ids=lambda server: server or "configured"
-)
-def test_dig_gets_every_answer_from_every_address(
+@pytest.mark.parametrize("server", [None, "127.0.0.1", "::1"], ids=lambda server: server or "configured")
+def test_dig_gets_every_answer_from_every_resolver(
     named: Switch, asked: list[tuple[str, str]], server: str | None, way: list[str]
 ) -> None:
     cases = [*OURS, *THEIRS]
@@ -197,7 +195,7 @@ def test_busybox_finds_names(named: Switch, asked: list[tuple[str, str]]) -> Non
 
     assert f"Address: {WEB}" in look("web.appswitch")
     assert f"Address: {SIX}" in look("six.appswitch")
-    assert f"Address: {WEB}" in look("web.appswitch", "8.8.8.8")
+    assert f"Address: {WEB}" in look("web.appswitch", "127.0.0.1")
     assert "Address: 192.0.2.80" in look("host.test")
     assert "NXDOMAIN" in look("nobody.test")
     fetched = named.check([need("busybox"), "ping", "-c", "1", "-W", "1", "web"])

@@ -49,7 +49,7 @@ def test_settings_are_stored_under_the_released_keys():
         "transport": "auto",
         "egress_proxy": "none",
         "egress_proxy_password_file": None,
-        "dns_forward": "all",
+        "dns_forward": "auto",
         "failover_grace": "5s",
         "outside_addresses": [],
     }

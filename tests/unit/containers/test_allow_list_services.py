@@ -132,7 +132,7 @@ def test_a_wildcard_grants_private_addresses_only_below_the_engines_domains():
 def test_a_search_is_at_most_one_denial(allowed, wanted, expected):
     existing = {DB, "db.other.svc.cluster.local", "good.test", "evil.test", "wiki.corp.example"}
     outcomes = Mock()
-    dns_filter = DnsFilter(Mock(), outcomes, list, is_strict=False)
+    dns_filter = DnsFilter(Mock(), outcomes, list, "all")
     dns_filter.exempt(lambda _, name: name == "neighbour")
     restriction = granting.restriction(allowed, False)
     asker = SimpleNamespace(
@@ -160,7 +160,7 @@ def test_a_search_is_at_most_one_denial(allowed, wanted, expected):
 
 def test_a_short_name_is_no_denial_if_the_search_goes_on_to_a_listed_one():
     outcomes = Mock()
-    dns_filter = DnsFilter(Mock(), outcomes, lambda: ["corp.example"], is_strict=False)
+    dns_filter = DnsFilter(Mock(), outcomes, lambda: ["corp.example"], "all")
     restriction = granting.restriction("git.corp.example:22", False)
     asker = SimpleNamespace(id=1, identity=CLIENT, container=None, restriction=restriction)
     for name in ("git", "wiki"):
@@ -170,7 +170,7 @@ def test_a_short_name_is_no_denial_if_the_search_goes_on_to_a_listed_one():
 
 def test_an_audit_records_no_name_that_needs_no_entry():
     outcomes = Mock()
-    dns_filter = DnsFilter(Mock(), outcomes, list, is_strict=False)
+    dns_filter = DnsFilter(Mock(), outcomes, list, "all")
     dns_filter.exempt(lambda _, name: name == "neighbour")
     restriction = granting.restriction("none", True)
     asker = SimpleNamespace(id=1, identity=CLIENT, container=POD, restriction=restriction, proxies=NO_PROXIES)

@@ -57,21 +57,8 @@ def test_a_name_may_come_from_several_searches():
     assert short_names("db.a.test", ["test", "a.test", "b.test", "db.a.test"]) == ["db.a", "db"]
 
 
-def test_each_announcement_is_for_one_query():
+def test_an_announcement_covers_every_such_query_until_it_expires():
     announced = AnnouncedQueries()
     announced.add("query", 0)
-    announced.add("query", 1)
-    for _ in range(2):
-        assert (announced.is_due("query", 2), announced.is_due("other", 2)) == (True, False)
-        announced.remove("query")
-    assert not announced.is_due("query", 2)
-
-
-def test_a_cancelled_search_is_forgotten():
-    announced = AnnouncedQueries()
-    announced.add("query", 0)
-    later = search_end.ANNOUNCEMENT_LIFETIME
-    assert not announced.is_due("query", later)
-    announced.add("query", later)
-    announced.remove("query")
-    assert not announced.is_due("query", later)
+    assert [announced.is_due(query, 2) for query in ("query", "query", "other")] == [True, True, False]
+    assert not announced.is_due("query", search_end.ANNOUNCEMENT_LIFETIME)

@@ -69,7 +69,7 @@ class Scene:
             self.resolvers,
             Mock(),
             decide,
-            DnsFilter(table, Mock(), list, is_strict=False),
+            DnsFilter(table, Mock(), list, "all"),
             SimpleNamespace(search=(), search_domains=list, refresh=lambda: self.host_file, extend_timeout=list),
         )
 
@@ -216,7 +216,7 @@ def test_the_store_is_bounded():
 def test_a_program_gets_only_what_the_hosts_cache_would_give(scene):
     cache, program = upstream.Cache(), scene.container()
     program.container, program.has_engine_names = None, False
-    scene.resolvers.unchanged_until = lambda _query, _asker, now: cache.unchanged_until("key", now)
+    scene.resolvers.unchanged_until = lambda _query, _asker, _server, now: cache.unchanged_until("key", now)
     assert not scene.is_reused(program)
     cache.put("key", upstream.read(answer(query(), ["10.1.0.1"], ttl=3)), scene.now - 1.5)
     assert scene.is_reused(program)
@@ -231,7 +231,7 @@ def confined(scene):
     """A program with an allow list, whose queries the host's cache would answer."""
     program = scene.container(allowed="db.test")
     program.container, program.has_engine_names, program.engine_first = None, False, False
-    scene.resolvers.unchanged_until = lambda _query, _asker, now: now + 1
+    scene.resolvers.unchanged_until = lambda _query, _asker, _server, now: now + 1
     return program
 
 
@@ -281,7 +281,14 @@ class Device:
         self.program = NonCallableMock(**vars(scene.container(resolvers=[OUTSIDE])), kind=device.TUN)
         self.program.identity = Identity("client", pack("100.64.0.1"), (), 0)
         self.server = DnsServer(
-            Mock(now=lambda: scene.now), scene.table, Mock(), Mock(), scene.queries, Mock(), scene.table.directory
+            Mock(now=lambda: scene.now),
+            scene.table,
+            Mock(),
+            Mock(),
+            scene.queries,
+            Mock(),
+            scene.table.directory,
+            Mock(),
         )
         self.repeated = 0
 

@@ -139,7 +139,7 @@ def test_an_answer_follows_its_grant_and_fails_without_it(table, monkeypatch):
 def test_a_program_with_a_list_gets_no_outside_answer_until_it_is_attached(table):
     table.put_program(1, {"options": {"egress_allow": "a.test"}})
     resolvers, seen = Mock(), []
-    dns_filter = DnsFilter(table, Mock(), list, is_strict=False)
+    dns_filter = DnsFilter(table, Mock(), list, "all")
     decide = partial(answers.decide, domain="appswitch", virtual_range=DEFAULT_RANGE)
     directory = Mock(**{"addresses.return_value": None})
     resolver_file = SimpleNamespace(search=(), search_domains=list, extend_timeout=list)

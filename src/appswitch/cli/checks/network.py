@@ -17,6 +17,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
 from appswitch.linux.network import wireguard
 from appswitch.model import switch_health
+from appswitch.model.options import dns_forward
 from appswitch.model.secure import tunnel_health
 from appswitch.model.secure.tunnel import NETWORK as TUNNEL_NETWORK
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -60,12 +61,14 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
 def _forwarding(facts: HostFacts) -> Finding:
     """Say which outside names programs may look up, according to the running switch or else the settings."""
     status, settings = facts.status, facts.settings
-    is_filtered = status.get("dns_forward") == "allowed" if status else settings and settings.dns_forward == "allowed"
-    if is_filtered:
+    setting = status.get("dns_forward") if status else settings.dns_forward if settings else dns_forward.AUTO
+    if setting == dns_forward.ALLOWED:
         return Finding(OK, "programs can look up only the outside names that they may connect to")
+    if setting == dns_forward.AUTO:
+        return Finding(OK, "programs that may reach no outside address can look up no outside name")
     text = "without --egress-allow, a program can look up any outside name, even with --egress deny or a policy"
     if status.get("policy", {}).get("id") or (settings and settings.egress == "deny"):
-        return Finding(NOTE, text, "to keep such queries on this host, set dns-forward to allowed")
+        return Finding(NOTE, text, "to keep such queries on this host, set dns-forward to auto")
     return Finding(OK, f"{text} (setting dns-forward)")
 
 

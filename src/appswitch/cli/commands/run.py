@@ -459,8 +459,8 @@ other options. With a profile, a sandbox gets --leftovers stop, and its own --na
 --egress-proxy http://proxy.example:3128 has the switch open each allowed TCP connection through that proxy. The
 program connects to the sites themselves, and gets no proxy variables. What $no_proxy names is reached directly.
 
---direct-dns is for `dig @SERVER`, nsupdate and recursive resolvers. Port 53 of an outside address is then ordinary
-traffic. An allow list must name that port, as in 192.0.2.53:53, and the server's answers allow no further address.
+--direct-dns is for a restricted program that names a DNS server, and for updates at one of the host's resolvers. An
+allow list must name the port too, as in 192.0.2.53:53, and the server's answers allow no further address.
 
 --generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
 trusted services, because the program keeps the host's network namespace.

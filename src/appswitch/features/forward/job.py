@@ -167,7 +167,7 @@ def as_client(job: Job, options: RunOptions) -> RunOptions:
     if job.via:
         return options
     if any(forward.port == DNS_PORT for forward in job.forwards):
-        options["direct-dns"] = ["true"]  # otherwise the switch would answer in the target's place
+        options["direct-dns"] = ["true"]  # otherwise the switch might answer in the target's place
     if not (ports := [str(forward.port) for forward in job.forwards if forward.is_to_loopback]):
         return options
     options["host-port"] = [*options.get("host-port", ()), *ports]

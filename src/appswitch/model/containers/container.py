@@ -106,7 +106,7 @@ class Container(NamedTuple):
     extra_hosts: Sequence[Sequence[str]] = ()
     #: Each network and name by which its engine's DNS server knows it. The network "" stands for all.
     engine_names: Sequence[Sequence[str]] = ()
-    #: If it has an allow list, each network, alias and neighbour's name of Docker's --link.
+    #: Each network, alias and neighbour's name of Docker's --link.
     link_aliases: Sequence[Sequence[str]] = ()
     #: Its folder in Docker's data root, where later changes of `engine_names` show. "" for other engines.
     docker_folder: str = ""

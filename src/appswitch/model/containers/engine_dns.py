@@ -33,6 +33,24 @@ def service_name(container: Container, name: str) -> str | None:
     return name.removesuffix(f".{cluster}") if cluster and name.endswith(f".{_SERVICES}{cluster}") else None
 
 
+def is_in_cluster(container: Container | None, name: str) -> bool:
+    """Return whether a pod asks for a name of its Kubernetes cluster, which the cluster's server passes to no other."""
+    if container is None or not container.in_pod or not container.has_engine_names:
+        return False
+    cluster = _cluster_domain(container.search_domains)
+    return bool(cluster) and name.endswith(f".{cluster}")
+
+
+def is_on_internal_networks(container: Container | None) -> bool:
+    """Return whether only its engine keeps a container inside, and therefore also decides on its lookups.
+
+    As under runc, it must find those of its neighbours that only the engine knows.
+    """
+    if container is None or not container.plain or not container.attachments:
+        return False
+    return all(attached.internal for attached in container.attachments)
+
+
 def hosts_names(container: Container | None, address: bytes) -> list[str]:
     """Return the names that the engine's entries in the container's /etc/hosts give to an address."""
     if container is None or not container.extra_hosts:

@@ -176,7 +176,7 @@ class ProgramSpec:
         in_app_file=False,
     )
     direct_dns = Flag(
-        "let it query outside DNS servers itself; by default the switch answers in their place",
+        "let it query outside DNS servers despite an allow list, and the host's resolvers past the switch",
         group=OUTSIDE,
     )
 

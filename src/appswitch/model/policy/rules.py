@@ -82,6 +82,11 @@ class Rule(NamedTuple):
     line: int
     name: str = ""
 
+    @property
+    def selects_outside(self) -> bool:
+        """Whether it can apply to a server outside AppSwitch."""
+        return self.server == EVERYBODY or bool(self.server.outside)
+
     def matches(self, client: Party, server: Party, port: int, protocol: int) -> bool:
         """Return whether the rule applies to a connection. An unknown attribute matches only in deny rules."""
         unknown = self.action == DENY

@@ -1,6 +1,6 @@
 """Keeps DNS queries for names that a program may not reach on this host, and records them among the denials.
 
-A program's allow list decides that. With `up --dns-forward allowed`, so do its `--egress deny` and the policy.
+A program's allow list decides that. So do its `--egress deny` and the policy, as far as `up --dns-forward` says.
 """
 
 import time
@@ -9,8 +9,11 @@ from functools import partial
 
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model import domains
+from appswitch.model.address import pack
+from appswitch.model.apps import app_tags
 from appswitch.model.containers import engine_dns
-from appswitch.model.options import proxy_warnings
+from appswitch.model.identity import Identity
+from appswitch.model.options import dns_forward, proxy_warnings
 from appswitch.model.options.allow_list import NameMatch
 from appswitch.model.policy import by_name
 from appswitch.model.routing import granting
@@ -24,15 +27,16 @@ from appswitch.table.telemetry.outcomes import Outcomes
 _INTERVAL, _MAX_DENIALS = 1.0, 200
 _BY_POLICY = "the policy allows no connection to this name, and the switch has --dns-forward allowed"
 _BY_EGRESS = f"{EGRESS_DENIED.rule}, and the switch has --dns-forward allowed"
+_NO_OUTSIDE = "the policy lets this program reach no outside address"
 
 
 class DnsFilter:
-    """With `is_strict`, programs without a list are filtered too. `search_domains` returns those of the host."""
+    """`setting` is that of `up --dns-forward`. `search_domains` returns those of the host."""
 
     def __init__(
-        self, table: Table, outcomes: Outcomes, search_domains: Callable[[], Sequence[str]], *, is_strict: bool
+        self, table: Table, outcomes: Outcomes, search_domains: Callable[[], Sequence[str]], setting: str
     ) -> None:
-        self._table, self._outcomes, self._search_domains, self._is_strict = table, outcomes, search_domains, is_strict
+        self._table, self._outcomes, self._search_domains, self._setting = table, outcomes, search_domains, setting
         self._limiter = LogLimiter(_INTERVAL, _MAX_DENIALS)
         #: The recent listed names that do not exist, and the recent denied names. Resolvers try a name with and without
         #: a search domain in either order, depending on `ndots`.
@@ -46,18 +50,40 @@ class DnsFilter:
 
     def applies_to(self, program: int) -> bool:
         """Return whether the queries of a program that is not attached yet may need filtering."""
-        return self._is_strict or has_allow_list(self._table, program)
+        if self._setting == dns_forward.ALLOWED or has_allow_list(self._table, program):
+            return True
+        if self._setting == dns_forward.ALL or (record := self._table.program(program)) is None:
+            return False
+        identity = Identity(record["name"], pack(record["vip"]), app_tags.pairs(record["tags"]), record["uid"])
+        return record["options"].get("egress") == "deny" or not self._may_reach_outside(identity)
 
     def denial(self, asker: RelayProgram, name: str) -> str | None:
         """Return why a query must not leave the host, or None if it may."""
         if asker.enforces_allow_list and not is_listed(asker, name):
             return _list_rule(asker, name)
-        if not self._is_strict or asker.identity is None:
+        if self._setting == dns_forward.ALL or asker.identity is None:
             return None
+        if self._setting == dns_forward.AUTO:
+            return self._denial_of_all_names(asker, asker.identity, name)
         if asker.egress == "deny":
             return _BY_EGRESS
         access = self._table.policy.access()
         return None if by_name.may_resolve(access, access.party(asker.identity), name) else _BY_POLICY
+
+    def _denial_of_all_names(self, asker: RelayProgram, identity: Identity, name: str) -> str | None:
+        """Deny an outside name to a program that may reach no outside address, and say what would allow it."""
+        is_closed = asker.egress == "deny" and not engine_dns.is_on_internal_networks(asker.container)
+        if (not is_closed and self._may_reach_outside(identity)) or engine_dns.is_in_cluster(asker.container, name):
+            return None
+        if is_closed:
+            remedy = f"--egress-allow {name}" if domains.is_name(name) else "--egress allow"
+            return f"{EGRESS_DENIED.rule}: to allow the name, use {remedy} instead"
+        rule = by_name.rule_for(self._table.policy.access().party(identity), name)
+        return f"{_NO_OUTSIDE}: to allow the name, add the rule {rule}"
+
+    def _may_reach_outside(self, identity: Identity) -> bool:
+        access = self._table.policy.access()
+        return access.policy is None or by_name.may_reach_outside(access, access.party(identity))
 
     def record_denial(self, asker: RelayProgram, name: str, rule: str) -> None:
         """Record a denied lookup, unless it is only a step of a resolver's search for another name."""

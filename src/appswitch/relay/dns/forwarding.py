@@ -104,7 +104,7 @@ class Forwarding:
             if dns.rcode(answer) == dns.SERVFAIL:  # it is not from the cache, whatever that holds
                 return
             if asker.container is None:  # it gets exactly what the cache of its resolvers would give it
-                until = self._resolvers.unchanged_until(query.message, asker, asked_at)
+                until = self._resolvers.unchanged_until(query.message, asker, query.server, asked_at)
                 needed = (samples_needed(answer) or 1) if until else 0  # that cache may rotate the addresses
             else:
                 until = asked_at + CONTAINER_LIFETIME

@@ -15,6 +15,7 @@ from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import unpack
 from appswitch.model.apps import url_names
+from appswitch.model.containers.container import Container
 from appswitch.model.options import links
 from appswitch.model.stand_ins import REVERSE_ZONE
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -54,6 +55,7 @@ class DnsQueries:
         resolver_file: ResolverFile,
         container_steps: Callable[[DnsParts], Sequence[Step]] = lambda _: (),
         virtual_range: str = DEFAULT_RANGE,
+        is_stranger: Callable[[Container | None, bytes], bool] = lambda container, server: False,
     ) -> None:
         self._timers = timers
         self._table = table
@@ -66,7 +68,7 @@ class DnsQueries:
         self._log_limiter = LogLimiter()
         self.views = NameViews(directory, table, decide)
         self.recording = DnsRecording(timers, table)
-        self._hints = InterceptionHints(table, virtual_range, self.recording)
+        self._hints = InterceptionHints(table, virtual_range, self.recording, is_stranger)
         self._hosts_file = HostsFile()
         stand_ins = StandIns(timers, table, resolver_file.search_domains)
         self._upstream = Forwarding(
@@ -92,6 +94,7 @@ class DnsQueries:
             self._answer_from_table,
             self._deny_reverse_of_stand_in,
             self._deny_filtered_name,
+            self._hints.refuse_for_stranger,
             self._fail_until_attached,
             self._forward,
         ]
@@ -234,7 +237,7 @@ class DnsQueries:
         return partial(query.deliver, dns.error(query.message, dns.NXDOMAIN))
 
     def _deny_filtered_name(self, query: ProgramQuery) -> Action | None:
-        """Deny a name that an allow list, or the policy with `--dns-forward allowed`, does not let leave the host."""
+        """Deny a name that an allow list, `--egress deny` or the policy does not let leave the host."""
         asker = query.asker
         if asker is None or (rule := self._filter.denial(asker, query.name)) is None:
             return None

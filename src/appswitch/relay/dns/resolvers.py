@@ -8,7 +8,7 @@ If the host's programs use systemd-resolved, so does the switch.
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache, partial
 
 from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
@@ -18,10 +18,13 @@ from appswitch.dns.upstream import Cache
 from appswitch.linux import features
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.address import unpack
-from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
+from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS, Container
 from appswitch.model.routing.results import Deny
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.program import RelayProgram
+
+#: How many of the host's resolvers have a cache of their own. Beyond that, the one that was used longest ago loses it.
+_MAX_CHOSEN_RESOLVERS = 8
 
 
 class Resolvers:
@@ -32,8 +35,14 @@ class Resolvers:
         host_forwarder: Forwarder,
         gateways: DatagramGateways | None,
         chosen_server: Callable[[RelayProgram, bytes, bool], bytes | Deny | None],
+        is_chosen: Callable[[Container | None, bytes], bool] = lambda container, server: False,
     ) -> None:
-        """`gateways` resolves for the programs that use egress gateways. `chosen_server` is a container's choice."""
+        """`gateways` resolves for the programs that use egress gateways. `chosen_server` is a container's choice.
+
+        `is_chosen` says whether another program has addressed one of the host's resolvers, which then answers alone.
+        """
+        self._is_chosen = is_chosen
+        self._forwarder_to = lru_cache(_MAX_CHOSEN_RESOLVERS)(host_forwarder.for_server)
         self._gateways = gateways
         self._chosen_server = chosen_server
         if gateways is not None:
@@ -61,7 +70,7 @@ class Resolvers:
         elif chosen is None and program and program.by_gateway and self._gateways and self._gateways.are_cut_off:
             deliver(dns.error(query, dns.SERVFAIL))
         elif chosen is None or program is None:
-            self._submit(self._default_forwarder(program), query, program_id, over_tcp, deliver)
+            self._submit(self._default_forwarder(program, server), query, program_id, over_tcp, deliver)
         else:
             servers = replace(resolv_conf.parse(f"nameserver {unpack(chosen)}"), over_tcp=over_tcp, any_size=True)
             if self._uses_gateways(program):
@@ -76,11 +85,11 @@ class Resolvers:
             forwarder = self._gateway_forwarder if self._uses_gateways(program) else self._host_forwarder
             self._submit(forwarder, query, program.id, over_tcp, deliver)
 
-    def unchanged_until(self, query: bytes, program: RelayProgram, now: float) -> float:
+    def unchanged_until(self, query: bytes, program: RelayProgram, server: bytes | None, now: float) -> float:
         """Return until when a program outside containers gets the same records from the cache as now, or 0."""
         if program.by_gateway and features.left_out(features.DNS_REPEATS):
             return 0.0
-        return self._default_forwarder(program).unchanged_until(query, now)
+        return self._default_forwarder(program, server).unchanged_until(query, now)
 
     def watch_gateways(self, on_change: Callable[[], None]) -> None:
         """Call `on_change` when the relay learns of other gateways, which is later than the table has them."""
@@ -111,9 +120,11 @@ class Resolvers:
     def _uses_gateways(self, program: RelayProgram) -> bool:
         return program.by_gateway and self._gateways is not None and self._gateways.available
 
-    def _default_forwarder(self, program: RelayProgram | None) -> Forwarder:
+    def _default_forwarder(self, program: RelayProgram | None, server: bytes | None) -> Forwarder:
         if program is not None and self._uses_gateways(program):
             return self._gateway_forwarder
+        if server and program and program.identity and program.container is None and self._is_chosen(None, server):
+            return self._forwarder_to(unpack(server))
         if program is None or program.container is None or not program.container.resolvers:
             return self._host_forwarder  # also for a container whose engine has given it no resolvers
         return self._engine_forwarder(program)

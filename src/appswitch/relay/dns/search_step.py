@@ -39,7 +39,17 @@ class SearchEnd:
         # With the switch's file, a search for a bare name comes to our domain before the host's.
         if isinstance(query.from_table, Reply) and (has_engine_file or query.name.endswith(f".{DOMAIN}")):
             query.from_table = Reply(search_end.with_cname(query.from_table.message))
+        elif not has_engine_file and self._may_follow_our_name(query, outside):
+            query.may_be_reused = False
+            query.deliver = partial(_deliver_without_stranger, query.message, query.deliver)
         return None
+
+    def _may_follow_our_name(self, query: ProgramQuery, outside: list[str]) -> bool:
+        """Return whether a search for an address that one of our names lacks would lead to this query."""
+        if isinstance(query.from_table, Reply) or dns.question(query.message).qtype not in (dns.A, dns.AAAA):
+            return False
+        shorts = search_end.short_names(query.name, outside)
+        return any(self._empty_answer_code(query, short) is not None for short in shorts)
 
     def _follow_markers(self, query: ProgramQuery, outside: list[str]) -> Action | None:
         name = query.name
@@ -54,7 +64,7 @@ class SearchEnd:
             if self._empty_answer_code(query, short) is None:
                 continue
             if self._announced.is_due(_key(query, name), self._now()):
-                return partial(self._answer_announced, query)
+                return partial(self._fail, query)
             # A cache, ours or the client's, would give this answer to the next search too.
             query.may_be_reused = False
             query.deliver = partial(_deliver_uncached, query.deliver)
@@ -64,16 +74,14 @@ class SearchEnd:
     def _announce(self, query: ProgramQuery, names: list[str]) -> None:
         for name in names:
             self._announced.add(_key(query, name), self._now())
-        self._deny(query)
-
-    def _answer_announced(self, query: ProgramQuery) -> None:
-        self._announced.remove(_key(query, query.name))
-        self._deny(query)
-
-    def _deny(self, query: ProgramQuery) -> None:
-        """Say that the name does not exist. c-ares would cache a mere lack of data for an hour, whatever its TTL."""
         self._stats.add("dns_answered")
+        # c-ares would cache a mere lack of data for an hour, whatever its TTL.
         query.deliver(search_end.empty_answer(query.message, dns.NXDOMAIN))
+
+    def _fail(self, query: ProgramQuery) -> None:
+        """Answer a query that may be a search's or a lookup of the full name. Any result would be wrong for one."""
+        self._stats.add("dns_answered")
+        query.deliver(dns.error(query.message, dns.SERVFAIL))
 
     def _empty_answer_code(self, query: ProgramQuery, name: str) -> int | None:
         """Return the response code if the table answers the same question about `name` without a record."""
@@ -89,6 +97,10 @@ class SearchEnd:
 
 def _deliver_uncached(deliver: Deliver, answer: bytes | None) -> None:
     deliver(answer and search_end.without_ttls(answer))
+
+
+def _deliver_without_stranger(query: bytes, deliver: Deliver, answer: bytes | None) -> None:
+    deliver(answer and search_end.without_stranger(query, answer))
 
 
 def _key(query: ProgramQuery, name: str) -> Hashable:

@@ -5,6 +5,7 @@ A query comes as a packet on the program's device, at a socket on its loopback, 
 
 import os
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -14,6 +15,7 @@ from appswitch.dns.admission import QUERIES_PER_TURN
 from appswitch.dns.forward import PortClosed, Stats
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Callback
+from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import is_link_local6, pack
 from appswitch.relay.dns import streams
 from appswitch.relay.dns.backlog import QueryBacklog
@@ -26,7 +28,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.relay.recovery.open_queries import OpenQueries
 from appswitch.relay.shared_devices import SharedDevices
 from appswitch.relay.socket_queue import watch_socket
-from appswitch.table.outside.dns_servers import DnsInterception
+from appswitch.table.outside.dns_servers import STUB_RESOLVER, DnsInterception
 from appswitch.table.store import Table
 
 
@@ -40,8 +42,10 @@ class DnsServer:
         queries: DnsQueries,
         interception: DnsInterception,
         run_dir: str,
+        forward: Callable[[RelayProgram, packets.Packet], object],
     ) -> None:
-        """Raises OSError if the socket for streams cannot be created in `run_dir`."""
+        """`forward` routes a datagram. Raises OSError if the socket for streams cannot be created in `run_dir`."""
+        self._forward = forward
         self._loop = loop
         self._stats = stats
         self._programs = programs
@@ -52,10 +56,12 @@ class DnsServer:
         self.repeats = DnsRepeats(loop, table, stats, queries)
         self.open_queries = OpenQueries(run_dir)
         self._retransmissions = Retransmissions()
+        self._socket_addresses: dict[socket.socket, bytes] = {}
         self.backlog = QueryBacklog(loop, stats, self._resolve_postponed, queries.resolver_file.extend_timeout)
 
     def attach(self, program: RelayProgram) -> None:
         for sock in program.dns_sockets:
+            self._socket_addresses[sock] = pack(sock.getsockname()[0])
             watch_socket(self._loop, self._stats, sock, partial(self._on_socket, program, sock))
         self.on_allow_list(program)
 
@@ -68,6 +74,7 @@ class DnsServer:
         self.repeats.detach(program)
         self.backlog.forget(program)
         for sock in program.dns_sockets:
+            self._socket_addresses.pop(sock, None)
             self._loop.forget(sock.fileno())
 
     def forget_answers(self) -> None:
@@ -77,6 +84,13 @@ class DnsServer:
     def close(self) -> None:
         self._streams.close()
         self.repeats.close()
+
+    def answers_at(self, program: RelayProgram, address: bytes) -> bool:
+        """Return whether the relay answers at an address. A program without an identity can reach nobody else."""
+        is_restricted = program.enforces_allow_list or program.egress == "deny"
+        return program.identity is None or self._interception.applies(
+            program.identity, program.container, address, direct_dns=program.direct_dns, is_restricted=is_restricted
+        )
 
     # ---- Queries on a device ----
 
@@ -120,16 +134,24 @@ class DnsServer:
             self.resolve_at_socket(program, sock, client, query)
 
     def resolve_at_socket(self, program: RelayProgram, sock: socket.socket, client: Any, query: bytes) -> None:
-        server = pack(sock.getsockname()[0]) if program.engine_first else None
+        address = self._socket_addresses[sock]
+        # The address is part of a stored answer's key, and 127.0.0.1 may become the program's own.
+        is_distinct = program.engine_first or (program.container is None and address == STUB_RESOLVER)
+        server = address if is_distinct else None
         if (answer := self._queries.reuse(query, program, server)) is not None:
             _deliver_to_socket(sock, client, answer)
+            return
+        if not self.answers_at(program, address):  # a program that shares its localhost serves DNS
+            sent = packets.FourTuple(packets.packed(pack(client[0])), client[1], packets.packed(address), DNS_PORT)
+            if (packet := packets.datagram_packet(sent, query)) is not None:
+                self._forward(program, packet)
             return
         origin = program.id, query, program.dns_sockets.index(sock), client
         self._resolve_datagram(program, query, server, origin, partial(_deliver_to_socket, sock, client))
 
     def _has_moved(self, program: int, server: bytes) -> bool:
         owner = self._programs.owner_for(program)
-        return owner is not None and not self._interception.applies(owner.container, server, direct_dns=False)
+        return owner is not None and not self.answers_at(owner, server)
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         owner = self._programs.owner_for(program)

@@ -10,14 +10,16 @@ A kernel without the necessary parts of nftables gets routing rules instead (`li
 
 import logging
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.network.rules import RoutingRule, Rules
 from appswitch.linux.sockets.sockopt import DNS_PORT
-from appswitch.model.address import LOOPBACK4, LOOPBACK6
+from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack
 from appswitch.relay.packets.packets import packed
-from appswitch.relay.program import RelayProgram
+from appswitch.relay.program import RelayProgram, Socket
+from appswitch.table.outside.dns_servers import STUB_RESOLVER
 from appswitch.table.store import Table
 
 #: The ports that routing rules divert: all that a rule can name, except that of DNS on loopback.
@@ -65,11 +67,31 @@ class Loopback:
         further = (packed(LOOPBACK4) if len(address) == 4 and address[0] == 127 else address for address in more)
         wanted = current.union(_shared_addresses(program), further)
         self._diverted[program] = wanted
-        if wanted == current or program.rule_socket is None or program.diversion is None:
+        if wanted != current:
+            self._install(program, wanted)
+
+    def on_ports(self, program: RelayProgram, served: Sequence[Socket]) -> None:
+        """Leave port 53 of its localhost to a program that has bound that port, until the program ends.
+
+        The relay's sockets there cannot be closed, because other processes have copies. Each is connected to itself
+        instead, and then receives nothing.
+        """
+        if program.serves_dns or program.container is not None or all(sock.port != DNS_PORT for sock in served):
+            return
+        program.serves_dns = True
+        for sock in program.dns_sockets:
+            with suppress(OSError):  # the program has taken its loopback device down
+                if pack((address := sock.getsockname())[0]) != STUB_RESOLVER:
+                    sock.connect(address)
+        if diverted := self._diverted.get(program):  # its replies from that port must now leave too
+            self._install(program, diverted)
+
+    def _install(self, program: RelayProgram, wanted: frozenset[bytes]) -> None:
+        if program.rule_socket is None or program.diversion is None:
             return
         rules = Rules(program.rule_socket, used=True)  # this deletes the routing rules of an earlier relay
         try:
-            program.diversion.install(DEVICE, wanted, dns=program.engine_first)
+            program.diversion.install(DEVICE, wanted, dns=program.engine_first or program.serves_dns)
         except OSError as error:
             self._warn_of_routing_rules(error)
             self._set_routing_rules(program, rules, wanted - {LOOPBACK6})

@@ -37,7 +37,7 @@ from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.ping.other_hosts import MARKER as PING_MARKER
 from appswitch.relay.ping.requests import Pings
-from appswitch.relay.program import RelayProgram
+from appswitch.relay.program import RelayProgram, Socket
 from appswitch.relay.recovery.kept_sockets import KeptSockets
 from appswitch.relay.recovery.reopening import Reopening
 from appswitch.relay.recovery.resumption import SavedFlows
@@ -118,7 +118,7 @@ class UdpStack:
             self._leases.granted,
             stats,
             ListenerQueries(self._host_queries, self._leases.held, table).ask,
-            lambda program, served, connected: self.containers.on_ports(program, served, connected),
+            self._on_ports,
             lambda program, sock: self.containers.on_bind(program, sock),
             owner_for,
         )
@@ -126,6 +126,10 @@ class UdpStack:
         self.containers: ContainerHooks = containers(context)
         self.pings = Pings(context, self._programs, self._relays, self.containers)
         self._create_routing()
+
+    def _on_ports(self, program: RelayProgram, served: list[Socket], connected: list[Socket]) -> None:
+        self._loopback.on_ports(program, served)
+        self.containers.on_ports(program, served, connected)
 
     def _create_flow_table(self, run_dir: str) -> None:
         """Create the table of conversations, and what else keeps something for each of them."""

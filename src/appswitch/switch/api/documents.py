@@ -62,7 +62,7 @@ class Status(TypedDict):
     launched: Annotated[int, "Programs that the C version of `run` has started since the supervisor process began."]
     run_dir: str
     range: Annotated[str, "The network from which names get their virtual IPs."]
-    dns_forward: Annotated[str, "The outside names that programs may look up: all, or allowed."]
+    dns_forward: Annotated[str, "The outside names that programs may look up: auto, all, or allowed."]
     log: str | None
     uptime_s: float
     programs: int

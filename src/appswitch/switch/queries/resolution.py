@@ -214,8 +214,13 @@ def _parse_target(
         name = links.target(name, linked, table.names_of(vip) or ()) if vip else linked
     candidates = matches(table, name, client, entry.container if entry else None)
     name = candidates[0].name if len(candidates) == 1 else short_names.full_name(table, name)
-    if (vip := table.vip_of(name)) is not None:
+    if (vip := table.vip_of(name, client.uid)) is not None:
         return name, vip, port, None
+    if table.vip_of(name) is not None:
+        raise SwitchError(
+            f"for user {client.uid}, {name} is an outside name, because the program with that name serves only its own "
+            "user: an [[owner]] entry in the policy would open it to all"
+        )
     container = entry.container if entry else None
     reservation = reserved(table, name, client, container) or held(table, name, client, container)
     if reservation is None:
@@ -271,8 +276,11 @@ def _resolve_port(
 
     result = _port_row(port)
     has_direct_dns = entry is not None and entry.options.direct_dns
-    interception = DnsInterception(table, str(view.network), HostResolverAddresses(view.upstreams))
-    if port == DNS_PORT and interception.applies(caller.container, destination, direct_dns=has_direct_dns):
+    is_restricted = entry is not None and entry.options.restricts_egress
+    interception = DnsInterception(table, str(view.network), HostResolverAddresses(view.upstreams), view.dns_forward)
+    if port == DNS_PORT and interception.applies(
+        client, caller.container, destination, direct_dns=has_direct_dns, is_restricted=is_restricted
+    ):
         return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
     is_refused = isinstance(decision, Refuse) and caller.container is None

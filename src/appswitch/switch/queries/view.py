@@ -11,6 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from appswitch.control.paths import RunDir
+from appswitch.model.options import dns_forward as dns_forwarding
 from appswitch.model.switch_health import Health
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import ProgramEntry
@@ -46,7 +47,7 @@ class View:
     why_no_epoll_reader: str | None = None
     #: The last programs that were killed because their tracer, the process that ptraces them, died.
     killed_with_tracer: tuple[str, ...] = ()
-    dns_forward: str = "all"  # the setting of that name
+    dns_forward: str = dns_forwarding.AUTO  # the setting of that name
     outside_addresses: tuple[str, ...] = ()  # the values of `up --outside-address`
     upstreams: tuple[str, ...] = ()  # the values of `up --resolver`
     #: Lists the sockets that the workers have not recorded.

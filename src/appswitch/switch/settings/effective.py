@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
+from appswitch import previous_release
 from appswitch.control.paths import RunDir
 from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.router.membership import Membership, SavedOption
@@ -69,6 +70,9 @@ class Settings(SwitchSpec):
         stored["egress_gateway"] = stored.pop("egress")
         stored["publishers"] = [f"{uid}:{names}" for uid, names in gateway.publishers]
         stored |= document
+        for key, (attribute, default) in previous_release.CHANGED_DEFAULTS.items():
+            if stored.get(attribute) == default and key not in document.get("options", {}):
+                del stored[attribute]
         settings = cls(
             {},
             RunDir(document["run_dir"]),

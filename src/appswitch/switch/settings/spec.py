@@ -10,6 +10,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.model.cluster.failover import DEFAULT_GRACE
 from appswitch.model.cluster.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
+from appswitch.model.options import dns_forward as dns_forwarding
 from appswitch.model.options import proxy
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -177,9 +178,10 @@ class SwitchSpec(Spec):
     )
     dns_forward = Setting(
         "--dns-forward NAMES",
-        "outside names that programs may look up: all, or only those allowed by their --egress and the policy",
-        parsers.one_of("all", "allowed"),
-        "all",
+        "outside names that programs may look up: auto (none, if a program may reach no outside address), all, or "
+        "only those allowed by its --egress and the policy",
+        parsers.one_of(*dns_forwarding.VALUES),
+        dns_forwarding.AUTO,
     )
     transport = Setting(
         "--transport KIND",

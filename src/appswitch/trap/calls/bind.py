@@ -37,7 +37,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.ports import is_taken_on_loopback
 from appswitch.linux.sockets.sockopt import DNS_PORT, IP_BIND_ADDRESS_NO_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.model.address import is_any
+from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import UDP
 from appswitch.model.serving.port_conflicts import PortBinding
@@ -284,7 +284,7 @@ def _claim_and_bind_udp(worker: Worker, program: TrappedProgram, call: Call, soc
         with claiming_port(worker, program, call, sock, sock, raw):
             code = raw_bind(sock.fileno(), raw) if any(raw[2:4]) else _bind_any_udp_port(worker, program, sock, raw)
             if code == errno.EADDRINUSE and int.from_bytes(raw[2:4], "big") == DNS_PORT:
-                code = _bind_beside_resolver(sock, raw)
+                code = _bind_beside_resolver(program, sock, raw)
             if code:
                 raise Failure(code)
     except Failure as failure:
@@ -310,10 +310,11 @@ def _with_port(raw: bytes, port: int) -> bytes:
     return raw[:2] + port.to_bytes(2, "big") + raw[4:]
 
 
-def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
-    """Bind 0.0.0.0:53 despite our loopback resolver. Return the errno, or 0."""
+def _bind_beside_resolver(program: TrappedProgram, sock: Borrowed, raw: bytes) -> int:
+    """Bind port 53 of 0.0.0.0 or localhost despite the relay's sockets there. Return the errno, or 0."""
     address = raw[4:8] if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET else raw[8:24]
-    return errno.EADDRINUSE if any(address) else _bind_reusing(sock, raw)
+    is_given_up = program.container is None and address in (LOOPBACK4[-4:], LOOPBACK6)  # see relay/udp/loopback.py
+    return _bind_reusing(sock, raw) if is_given_up or not any(address) else errno.EADDRINUSE
 
 
 def _was_bound_earlier(worker: Worker, program: TrappedProgram, sock: Borrowed, cookie: int) -> bool:

@@ -84,7 +84,7 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
         _connect(connect, (destination, port), choice, ConnectStage.ASKED)
         return
 
-    # 2. DNS goes to the relay, unless it is for a program's DNS server, or for an outside one with `--direct-dns`.
+    # 2. DNS goes to the relay if it is for one of the program's resolvers.
     if port == DNS_PORT and dns_connects.is_for_relay(worker, program, destination):
         dns_connects.to_relay(connect, destination)
         return

@@ -29,7 +29,10 @@ _DOCKER_DNS = pack(DOCKER_DNS)
 
 def is_for_relay(worker: Worker, program: TrappedProgram, destination: bytes) -> bool:
     """Return whether the relay answers at port 53 of this address."""
-    if not worker.dns_interception.applies(program.container, destination, direct_dns=program.options.direct_dns):
+    direct_dns, is_restricted = program.options.direct_dns, program.options.restricts_egress
+    if not worker.dns_interception.applies(
+        program.identity, program.container, destination, direct_dns=direct_dns, is_restricted=is_restricted
+    ):
         return False
     return not (_is_own_dns_server(worker, program, destination) or _has_no_dns_server(worker, program, destination))
 

@@ -10,7 +10,7 @@ from socket import SO_RCVBUF, SOCK_DGRAM, SOL_SOCKET, inet_aton, socket
 from __main__ import TIMEOUT
 
 SO_RCVBUFFORCE = 33
-RESOLVER = "192.0.2.53", 53  # the switch answers at any address
+RESOLVER = "100.64.0.53", 53
 
 _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
 resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))

@@ -21,6 +21,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, ListMembers, ManagePolicy
 from appswitch.linux.isolation import untrusted
+from appswitch.model.options import dns_forward
 from appswitch.model.policy.document import owner_review, reader, review
 from appswitch.model.policy.document.reader import MAX_POLICY_SIZE, MAX_RULES, Invalid, Problem, UnknownKeys
 from appswitch.model.policy.document.suggest import suggest
@@ -166,7 +167,7 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
     earlier version from the switch. `source` names the text in messages.
     """
     result: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
-    result |= {"owners": 0, "losses": None}
+    result |= {"owners": 0, "losses": None, "keep_lookups": []}
     allow_unknown = values.flag(_ALLOW_UNKNOWN)
     try:
         document = reader.read_stored(text) if stored else reader.read(text, allow_unknown_keys=allow_unknown)
@@ -193,6 +194,9 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         if inventory.unanswered:
             warn(f"of these hosts, only programs that listen were compared: {', '.join(inventory.unanswered)}")
     result |= {"rules": len(document.rules), "tests": len(document.tests), "owners": len(document.owners)}
+    keeping = review.rules_that_keep_lookups(document)
+    if keeping and not (live and ask(values, GetStatus()).get("dns_forward") == dns_forward.ALLOWED):
+        result["keep_lookups"] = keeping
     result["warnings"] = _report_problems(source, warnings, prefix="warning: ")
     result["errors"] = _report_problems(source, errors)
     if not errors:
@@ -205,6 +209,13 @@ def _print_review(values: Values, source: str, result: Row, *, live: bool) -> No
     owners = f"{_plural(result['owners'], 'owner')}, " if result["owners"] else ""
     rules, tests = _plural(result["rules"], "rule"), _plural(result["tests"], "test")
     _print_unless_json(values, f"{source}: {rules}, {owners}{tests} passed.")
+    if numbers := result["keep_lookups"]:
+        where = f"line {numbers[0]}" + (f" and {len(numbers) - 1} more" if len(numbers) > 1 else "")
+        _print_unless_json(
+            values,
+            f"Programs that a rule lets reach the outside ({where}) keep their lookups of all outside names. "
+            "`up --dns-forward allowed` limits those to the rules' domains.",
+        )
     losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in result["losses"] or ()]
     changes = [f"{format_pair(row)}: {row['before']} → {row['after']}" for row in result["changes"] or ()]
     no_changes = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
@@ -375,7 +386,8 @@ _CHECK = Subcommand(
 Exit code 1: the document is rejected.
 
 JSON: {rules, owners, tests, errors and warnings: [{line, column, text}], changes: [{client, server, port, protocol,
-before, after, rule, line}], losses: [{program (null: a gateway), host, reason}], replaces (an id)}.""",
+before, after, rule, line}], losses: [{program (null: a gateway), host, reason}], replaces (an id),
+keep_lookups: [the line of each rule whose programs may look up all outside names]}.""",
 )
 _APPLY = Subcommand(
     "apply",

@@ -48,7 +48,7 @@ def describe(container: Container, facts: Facts, own_resolv_conf: bytes, *, has_
         engine_domains=engine_domains,
         extra_hosts=list(_extra_hosts(facts, container.attachments)) if has_list else (),
         engine_names=engine_names(facts.names, facts.engine),
-        link_aliases=list(_link_aliases(facts)) if has_list else (),
+        link_aliases=list(_link_aliases(facts)),
         docker_folder=facts.folder if facts.engine == "docker" else "",
     )
 

@@ -9,8 +9,7 @@ waits and aliases. It also does for a service on a shared network that has `apps
 host, so that balancing and health checks apply; pods and the default bridge are exempt from that. For any other name,
 the table answers if the engine has no records, or never answers.
 
-If a container asks an outside DNS server that it may not reach, the engine's server answers instead. With
-`appswitch.egress=gateway`, the gateways resolve the names that the engine does not know.
+With `appswitch.egress=gateway`, the gateways resolve the names that the engine does not know.
 """
 
 from dataclasses import dataclass, replace

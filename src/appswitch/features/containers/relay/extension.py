@@ -123,6 +123,4 @@ class ContainerRelay(ContainerHooks):
             return None
         if unpack(server) in program.container.resolvers:
             return server
-        route = self._neighbours.route(program, server, DNS_PORT, TCP if over_tcp else UDP)
-        # As for any other program, a denied outside server is replaced by the default ones.
-        return None if isinstance(route, Deny) and route.outside else route
+        return self._neighbours.route(program, server, DNS_PORT, TCP if over_tcp else UDP)

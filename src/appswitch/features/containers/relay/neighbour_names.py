@@ -1,4 +1,4 @@
-"""Answers a container's query for a neighbour under AppSwitch, if its allow list keeps the query from the engine.
+"""Answers a container's query for a neighbour under AppSwitch, if the filter keeps the query from the engine.
 
 Such a neighbour needs no entry, under any of its names: a container's name or alias, or a Kubernetes Service. But the
 engine's DNS server would pass a name that it does not know on to the outside, so the answer comes from the table.

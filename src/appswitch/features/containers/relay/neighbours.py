@@ -30,7 +30,7 @@ class Neighbours:
         identity = program.identity
         if identity is None or is_loopback(address):
             return None
-        is_virtual_ip = self._table.names_of(address) is not None
+        is_virtual_ip = self._table.is_claimed_for(address, identity.uid)
         target = self.engine_address(program, address) if is_virtual_ip else address
         if target is None:
             return None
@@ -39,7 +39,7 @@ class Neighbours:
         # This traffic never uses a gateway, so a missing one is no denial.
         if not isinstance(decision, Deny) or decision == NO_GATEWAY:
             return target if isinstance(decision, Direct | ByEngine) else None
-        if not decision.outside and self._limiter.should_log(None, (program.id, address, port), time.monotonic()):
+        if self._limiter.should_log(None, (program.id, address, port), time.monotonic()):
             self._outcomes.denied(identity, decision.service, (address, port), decision.rule)
         return decision
 

@@ -85,6 +85,18 @@ def shadowed_rules(document: PolicyDocument) -> Iterator[Problem]:
             yield Problem(rule.line, 1, f"this rule can never match: the rule at line {where} always matches first")
 
 
+def rules_that_keep_lookups(document: PolicyDocument) -> list[int]:
+    """Return the lines of the rules that let programs reach the outside, if the policy closes it to any program.
+
+    By default, such programs can look up every outside name.
+    """
+    rules = [rule for rule in document.rules if rule.selects_outside and not rule.client.outside]
+    is_closed = document.default == DENY or any(
+        rule.action == DENY and not (rule.ports or rule.protocol or rule.server.domains) for rule in rules
+    )
+    return [rule.line for rule in rules if rule.action != DENY] if is_closed else []
+
+
 def _split_rule(rule: Rule) -> Iterator[Rule]:
     """Split a rule into equivalent ones with at most one name per side and one port range, up to _MAX_PARTS."""
     lists: list[tuple[Any, ...]] = [rule.client.names, rule.server.names, rule.ports]

@@ -76,6 +76,7 @@ class Roles:
             on_demand=self._settings.permanent_workers <= index < self._settings.workers,
             upstreams=self._settings.upstreams,
             epoll_reader=self.epoll_reader.fd,
+            dns_forward=self._settings.dns_forward,
         )
 
     def _run_worker(self, index: int, channel: socket.socket) -> NoReturn:
@@ -93,7 +94,7 @@ class Roles:
             run_dir=self._run_dir.path,
             upstreams=list(self._settings.upstreams) or None,
             stats=Counters(f"{self._run_dir.stats}/relay"),
-            filters_all=self._settings.dns_forward == "allowed",
+            dns_forward=self._settings.dns_forward,
             containers=self._relay_extension,
             core=core.for_relay(),
         ).run()

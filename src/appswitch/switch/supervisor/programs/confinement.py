@@ -42,7 +42,7 @@ def check_direct_dns(options: ProgramOptions, dns_forward: str) -> None:
     if options.direct_dns and dns_forward == "allowed":
         raise Refusal(
             "--direct-dns would let any query leave the host, but the switch has --dns-forward allowed: leave the "
-            "option out, or start the switch with --dns-forward all"
+            "option out, or start the switch with --dns-forward auto"
         )
 
 
