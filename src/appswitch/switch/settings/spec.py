@@ -10,6 +10,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.model.cluster.failover import DEFAULT_GRACE
 from appswitch.model.cluster.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
+from appswitch.model.options import dns_forward as dns_forwarding
 from appswitch.model.options import proxy
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -177,9 +178,10 @@ class SwitchSpec(Spec):
     )
     dns_forward = Setting(
         "--dns-forward NAMES",
-        "outside names that programs may look up: all, or only those allowed by their --egress and the policy",
-        parsers.one_of("all", "allowed"),
-        "all",
+        "outside names that programs may look up: auto (none, if a program may reach no outside address), all, or "
+        "only those allowed by its --egress and the policy",
+        parsers.one_of(*dns_forwarding.VALUES),
+        dns_forwarding.AUTO,
     )
     transport = Setting(
         "--transport KIND",
@@ -250,7 +252,12 @@ class ClusterSpec(Spec):
     )
     secure = Setting(
         "--secure",
-        "certify each host, and encrypt all traffic between hosts with WireGuard (needs root)",
+        "accept only a cluster that encrypts its traffic with WireGuard, as a new one does by default",
+        parsers.BOOLEAN,
+    )
+    unencrypted = Setting(
+        "--unencrypted",
+        "create a cluster without encryption, which needs neither root nor WireGuard",
         parsers.BOOLEAN,
     )
     tunnel_range = Setting(
@@ -295,12 +302,23 @@ class ClusterSpec(Spec):
         """Whether these settings ask for a cluster. The others only adjust a membership."""
         return bool(self.token or self.interface or self.advertise or self.secure or self.serf != serf_cluster.OFF)
 
+    @property
+    def declines_encryption(self) -> bool:
+        """Whether a new cluster is to be unencrypted. `secure = false` says so too, and `secure = true` prevails."""
+        return not self.get(ClusterSpec.secure, not self.unencrypted)
+
     def request(self) -> dict[str, str]:
-        """Return the settings for a `join` request, without the unset ones."""
+        """Return the settings for a `join` request, without the unset ones and those that decline encryption."""
         texts = {
-            setting.attribute: ",".join(self.given[setting]) for setting in CLUSTER_SETTINGS if self.given.get(setting)
+            setting.attribute: ",".join(self.given[setting])
+            for setting in CLUSTER_SETTINGS
+            if self.given.get(setting) and setting is not ClusterSpec.unencrypted
         }
         return {key: text for key, text in texts.items() if key != "secure" or self.secure}
+
+    def founding_request(self) -> dict[str, str]:
+        """Return the settings for a `join` request that may create a cluster."""
+        return self.request() | ({"secure": "false"} if self.declines_encryption else {})
 
     @classmethod
     def from_request(cls, request: Mapping[str, str | None]) -> Self:
