@@ -48,6 +48,7 @@ psmisc          fuser
 gdb             gdb
 delve           dlv
 tmux            tmux
+git-lfs         git-lfs
 ruby            ruby
 php-cli         php
 default-jdk-headless  javac

@@ -36,6 +36,7 @@ PACKAGES = {
     "node": "nodejs",
     "npm": "npm",
     "git": "git",
+    "git-lfs": "git-lfs",
     "pip3": "python3-pip",
     "bwrap": "bubblewrap",
     "systemd-analyze": "systemd",

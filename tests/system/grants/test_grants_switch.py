@@ -68,12 +68,13 @@ def test_a_program_cannot_have_the_switch_undo_its_list(internet, client_on):
     client.errno("theirs.close(); ours.recv(1)")
     assert internet.asked == []
 
-    # nss-mdns would have avahi-daemon send the query.
-    (host.work / "avahi-daemon").mkdir()
-    host.mode.program_owner.give(host.work / "avahi-daemon")
-    free("daemon = socket.socket(socket.AF_UNIX); daemon.bind('avahi-daemon/socket'); daemon.listen()")
-    call = f"socket.socket(socket.AF_UNIX).connect('{host.work}/avahi-daemon/socket')"
-    assert (free.errno(call), client.errno(call)) == (None, "ENOENT")
+    # nss-mdns would have avahi-daemon send the query, and resolvectl would ask over the system's D-Bus.
+    for folder, name in (("avahi-daemon", "socket"), ("dbus", "system_bus_socket")):
+        (host.work / folder).mkdir()
+        host.mode.program_owner.give(host.work / folder)
+        free(f"daemon = socket.socket(socket.AF_UNIX); daemon.bind('{folder}/{name}'); daemon.listen()")
+        call = f"socket.socket(socket.AF_UNIX).connect('{host.work}/{folder}/{name}')"
+        assert (free.errno(call), client.errno(call)) == (None, "ENOENT")
 
 
 def test_a_list_is_refused_without_landlock(new_switch):

@@ -125,15 +125,51 @@ def test_a_hook_that_cannot_run_gets_a_warning_whose_advice_works(laptop, setup)
     assert "cannot run" not in done.stderr
 
 
-def test_tracked_hooks_get_a_warning_whose_advice_works(laptop):
-    hook = laptop.file(laptop.project / ".husky/pre-commit", "old\n")
-    laptop.native("git config core.hooksPath .husky/_")
-    assert laptop.run("true").stderr == ""
-    laptop.native(f"git add .; git commit -qm old; git switch -qc topic; echo new > {hook}; git commit -qam new")
-    option = advised(laptop.run(f"test ! -w {hook}"))
-    assert option == ["--write", ".husky"]
-    assert laptop.run("git switch -q main", *option).stderr == ""
-    assert hook.read_text() == "old\n"
+@pytest.mark.parametrize("change", ["echo '# new' >> .githooks/post-commit", "echo new > .githooks/added"])
+def test_a_branchs_change_to_a_hook_is_not_undone(laptop, change):
+    project = laptop.project.rename(laptop.project.with_name('a [b] "c\'s"'))
+    laptop.script(project / ".githooks/post-commit", "echo the hook ran")
+    setup = "git config core.hooksPath .githooks; touch file; git add .; git commit -qm old; git switch -qc topic"
+    laptop.native(f"{setup}; {change}; git add .; git commit -qm new; git switch -q main", cwd=project)
+    script = """
+        git switch -q topic && exit 1
+        echo work > file
+        git commit -qam lossy --no-verify && exit 1
+        git commit -qm work file
+    """
+    errors = laptop.run(script, cwd=project).stderr
+    for expected in ("`git restore` for .githooks/", "would undo a change to .githooks/", "the hook ran"):
+        assert expected in errors
+    assert laptop.native("git show --format=%s --name-only topic", cwd=project).split() == ["work", "file"]
+
+    laptop.native("git restore .githooks; echo '# my own edit' >> .githooks/post-commit", cwd=project)
+    laptop.run("git commit -qam edited", cwd=project)
+    laptop.run("git switch -q main; git diff --quiet", "--write", ".githooks", cwd=project)
+
+
+def test_the_scripts_of_linked_hooks_are_read_only(laptop):
+    for name in ("soft", "hard", "other"):
+        laptop.script(laptop.project / "scripts" / name, f"echo {name} ran")
+    laptop.link(laptop.project / ".git/hooks/pre-commit", "../../scripts/soft")
+    laptop.link(laptop.project / ".git/hooks/pre-push", "../../missing/script")
+    laptop.native("ln scripts/hard .git/hooks/post-commit")
+    actor = laptop.actor()
+    attempts = ["echo >> .git/hooks/pre-commit", "rm scripts/soft", "echo >> scripts/hard", "mv scripts old"]
+    attempts += ["mkdir -p missing; rm -rf missing/script; echo > missing/script"]
+    assert refused(actor, "echo >> scripts/other", *attempts) == attempts
+    assert actor("shell('git add .; git commit -qm hooked')") == [0, "soft ran\nhard ran\n"]
+    laptop.run("echo >> scripts/soft", "--write", "scripts/soft")
+
+
+def test_lfs_fails_until_its_hook_is_installed(laptop):
+    need("git-lfs")
+    laptop.native("git lfs install --skip-repo")
+    work = "git lfs track '*.bin'; echo data > large.bin; git add .; git commit -qm large"
+    assert "run `git lfs install`" in laptop.run(work, status=128).stderr
+    laptop.native("git lfs install")
+    laptop.run(work)
+    laptop.native("git init -q --bare ~/remote; git push -q file://$HOME/remote main")
+    assert [path.read_text() for path in laptop.home.glob("remote/lfs/objects/*/*/*")] == ["data\n"]
 
 
 def test_a_worktree_says_that_the_main_history_is_writable(laptop, way):
@@ -145,23 +181,32 @@ def test_a_worktree_says_that_the_main_history_is_writable(laptop, way):
     assert laptop.run(script, "--write", "../project/.git", cwd=mine, way=way).stderr == ""
 
 
-def test_a_token_in_the_users_settings_gets_a_warning(laptop):
-    tokens = laptop.file(laptop.home / ".tokens", '[url "https://me:secret@git.test/"]\ninsteadOf = work:\n')
-    laptop.native("git config --global --add include.path ~/.tokens")
-    warning = laptop.run("true").stderr
-    assert f"a password or token in {tokens}" in warning
-    assert "secret" not in warning
-    assert laptop.run(f"{COMMIT}; ! git config -l | grep secret", "--hide", tokens).stderr == ""
+def test_settings_come_in_without_credentials_unless_they_are_named(laptop):
+    tokens = laptop.file(laptop.home / ".tokens", '[url "https://me:hunter2@git.test/"]\ninsteadOf = work:\n')
+    laptop.native("git config --global --add include.path ~/.tokens; git config http.extraHeader 'X-Key: hunter2'")
+    actor = laptop.actor()
+
+    def is_clean():
+        return "hunter2" not in actor("shell('git config --list')")[1]
+
+    assert is_clean()
+    assert actor("shell('git ls-remote --get-url work:shop')") == [0, "https://git.test/shop\n"]
+    assert actor(f"shell({COMMIT!r})") == [0, ""]
+    laptop.native("git config --global github.token hunter2; git remote add origin https://hunter2@git.test/new")
+    wait_until(is_clean, lambda: "a copy of the new settings")
+    assert actor("shell('git remote get-url origin')") == [0, "https://git.test/new\n"]
+    named = laptop.run("git config --list", "--read", tokens, "--read", ".git/config")
+    assert (named.stdout.count("hunter2"), named.stderr) == (3, "")
 
 
 def test_hiding_a_tracked_file_gets_a_warning(laptop):
     for name in ("keys/a", "app.env", ".env", "keys2/a"):
         laptop.file(laptop.project / name, "secret")
     laptop.native("git add keys app.env")
-    done = laptop.run("true", *(f"--hide={name}" for name in ("keys", "keys2", "app.env", ".env")))
-    assert [line.split()[4] for line in done.stderr.splitlines()] == [
-        f"{laptop.project}/{name}," for name in ("keys", "app.env")
-    ]
+    hidden = (f"--hide={name}" for name in ("keys", "keys2", "app.env", ".env"))
+    *warnings, refusal = laptop.run("git commit -qam emptied", *hidden, status=1).stderr.splitlines()
+    assert [line.split()[4] for line in warnings] == [f"{laptop.project}/{name}," for name in ("keys", "app.env")]
+    assert "would undo a change to app.env" in refusal
 
 
 def test_submodules_commit_and_keep_their_hooks(laptop):

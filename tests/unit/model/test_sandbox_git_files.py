@@ -30,11 +30,35 @@ def test_tracked_paths_are_found_in_each_format(tmp_path, version, hash_function
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
-        ('[url "https://me:secret@git.test/"]', True),
-        ('[http "https://git.test"]\nextraHeader = Authorization: Bearer secret', True),
-        ("[github]\ntoken = secret", True),
-        ('[url "ssh://git@git.test:22/"]\ninsteadOf = https://git.test:443/@me\n[user]\nemail = me@git.test', False),
+        ('[url "https://me:p@ss@git.test/"]\ninsteadOf = work:\n', '[url "https://git.test/"]\ninsteadOf = work:\n'),
+        ("url = https://hunter2@git.test/a@b", "url = https://git.test/a@b"),
+        ("url = ssh://me:hunter2@git.test\n", "url = ssh://git.test\n"),
+        (
+            '[http "https://git.test"] extraHeader = X-Key: hunter2\nsslVerify\n',
+            '[http "https://git.test"]\nsslVerify\n',
+        ),
+        ("[github]\r\n\tToken = hun\\\r\nter2\r\nuser = me\r\n", "[github]\r\nuser = me\r\n"),
+        ("\ufeff[sendemail] smtpPass = hunter2\n", "[sendemail]\n"),
+        ("# old \\\npassword = hunter2\n; token = hunter2\n", "# old \\\n"),
+        ('helper = "!f() { echo password=hunter2; }; f"\n', ""),
+        ('pr = !curl -H "Authorization: Bearer hunter2"\n', ""),
+        (f"login = !tool ghp_{'a' * 36}\n", ""),
+        ('proxy = "me:hunter2@proxy.test:3128"\n', 'proxy = "proxy.test:3128"\n'),
     ],
 )
-def test_credentials_are_recognised(text, expected):
-    assert git_config.has_credentials(text) is expected
+def test_credentials_are_removed(text, expected):
+    assert git_config.without_credentials(text) == expected
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "",
+        '[url "ssh://git@git.test:22/"]\ninsteadOf = https://git.test:443/@me\n[user]\nemail = me@git.test',
+        '[credential]\nhelper = "!f() { echo password=$TOKEN; }; f"\n\n# a comment\n[core]\naskPass = ask\n',
+        '[branch "token"]\nmerge = refs/heads/highs_and_lows_of_the_last_year\n[user]\nsigningKey = ABC\n',
+        "[alias]\nlong = log \\\n  --oneline \\",
+    ],
+)
+def test_other_settings_stay_as_they_are(text):
+    assert git_config.without_credentials(text) == text

@@ -1,7 +1,17 @@
-"""Reads the few settings of a git-config(1) file that name other files or hold credentials."""
+"""Reads the few settings of a git-config(1) file that name other files, and removes those that hold credentials."""
 
 _ESCAPES = {"n": "\n", "t": "\t", "b": "\b"}
-_SECRETS = ("github.token", "github.oauth-token", "gitlab.token", "sendemail.smtppass", "imap.pass")
+#: The names of settings that hold a secret, and parts of such names. Any extra header may be one that logs in.
+_SECRET_NAMES = ("pass", "smtppass", "extraheader")
+_SECRET_NAME_PARTS = ("token", "password", "passwd", "secret", "apikey", "api-key", "accesskey")
+#: A secret follows these in the command of an alias or of a credential helper.
+_SECRET_LABELS = (
+    *("password=", "token=", "token:", "secret=", "api_key="),
+    *("bearer ", "authorization: basic ", "authorization: token "),
+)
+#: The tokens of GitHub and GitLab start like this, and have at least so many characters.
+_TOKEN_PREFIXES = ("ghp_", "gho_", "ghu_", "ghs_", "github_pat_", "glpat-")
+_MIN_TOKEN_LENGTH = 24
 
 
 def values(text: str, *keys: str) -> list[str]:
@@ -19,15 +29,62 @@ def values(text: str, *keys: str) -> list[str]:
     return [value for value in found if value and "\0" not in value]
 
 
-def has_credentials(text: str) -> bool:
-    """Return whether the file has a token or a password in one of the usual places: a setting, a header or a URL."""
-    if values(text, *_SECRETS) or any("authorization" in each.lower() for each in values(text, "http.extraheader")):
+def without_credentials(text: str) -> str:
+    """Return the file without its tokens, passwords and extra headers, also in comments. All else stays as it is."""
+    kept = []
+    for line in map(_without_logins, _logical_lines(text)):
+        setting = line.removeprefix("\ufeff").strip()
+        header = ""
+        if setting.startswith("["):
+            header, setting = _split_header(setting)
+        if not _is_secret(setting):
+            kept.append(line)
+        elif header:
+            kept.append(f"[{header}]\n")
+    return "".join(kept)
+
+
+def _logical_lines(text: str) -> list[str]:
+    """Split the text after each newline that no backslash continues."""
+    lines = [""]
+    for line in text.split("\n"):
+        whole = lines[-1] + line
+        backslashes = len(whole.rstrip("\r")) - len(whole.rstrip("\r").rstrip("\\"))
+        lines[-1] = f"{whole}\n"
+        if backslashes % 2 == 0 or whole.lstrip().startswith(("#", ";")):
+            lines.append("")
+    lines = list(filter(None, lines))
+    lines[-1] = lines[-1].removesuffix("\n")  # the loop has added one after the text's end
+    return lines
+
+
+def _without_logins(line: str) -> str:
+    """Remove the user and the password from each URL. Over HTTP, the user's name alone may be a token."""
+    result, *urls = line.split("://")
+    for url in urls:
+        authority = url.partition("/")[0].replace('"', " ").partition(" ")[0]
+        login = authority.rpartition("@")[0]
+        is_secret = ":" in login or (login and result.lower().endswith(("http", "https")))
+        result += "://" + (url[len(login) + 1 :] if is_secret else url)
+    name, _, value = result.partition("=")
+    if name.strip().lower().endswith("proxy") and "@" in value and not urls:  # a proxy needs no scheme
+        quote = '"' if value.strip().startswith('"') else ""
+        return f"{name}= {quote}{value.rpartition('@')[2]}"
+    return result
+
+
+def _is_secret(setting: str) -> bool:
+    text = setting.lstrip("#; \t").lower()
+    name = text.partition("=")[0].strip()
+    if name in _SECRET_NAMES or any(part in name for part in _SECRET_NAME_PARTS):
         return True
-    for word in text.split():
-        user = word.partition("://")[2].partition("/")[0].rpartition("@")[0]
-        if ":" in user or user.startswith(("ghp_", "github_pat_")):
+    for label in _SECRET_LABELS:
+        if any(rest.lstrip("\\\"' ")[:1] not in ("$", "`", "") for rest in text.split(label)[1:]):  # not a variable
             return True
-    return False
+    if not any(prefix in text for prefix in _TOKEN_PREFIXES):
+        return False
+    words = "".join(character if character.isalnum() or character in "_-" else " " for character in text).split()
+    return any(word.startswith(_TOKEN_PREFIXES) and len(word) >= _MIN_TOKEN_LENGTH for word in words)
 
 
 def with_absolute_conditions(text: str, home: str) -> str:

@@ -25,13 +25,13 @@ _PASSWD_FIELDS, _PASSWD_UID, _PASSWD_HOME = 7, 2, 5
 
 def login_script(search_path: str) -> str:
     """Return a ~/.profile that restores PATH in a login shell, where Debian's /etc/profile resets it."""
-    quoted = _quoted(search_path)
-    return f'case ":$PATH:" in\n*:{quoted}:*) ;;\n*) export PATH={quoted}"${{PATH:+:$PATH}}" ;;\nesac\n'
+    word = quoted(search_path)
+    return f'case ":$PATH:" in\n*:{word}:*) ;;\n*) export PATH={word}"${{PATH:+:$PATH}}" ;;\nesac\n'
 
 
 def lasting_login_script(real_home: str) -> str:
     """Return the first ~/.profile of a lasting home. It belongs to the program, so it cannot hold today's PATH."""
-    script = _quoted(f"{real_home}/{LOGIN_SCRIPT}")
+    script = quoted(f"{real_home}/{LOGIN_SCRIPT}")
     return f"# In a sandbox of AppSwitch, this restores your PATH.\nif [ -r {script} ]; then . {script}; fi\n"
 
 
@@ -92,5 +92,6 @@ def home_in(passwd: str, uid: int) -> str:
     return ""
 
 
-def _quoted(text: str) -> str:
+def quoted(text: str) -> str:
+    """Return the text as one word for a shell."""
     return "'" + text.replace("'", "'\\''") + "'"  # `shlex` is slow to import

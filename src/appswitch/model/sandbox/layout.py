@@ -17,6 +17,10 @@ PRIVATE = "private"
 HIDDEN = "hidden"
 #: A writable folder above a protected path. It is a mount point, so that it cannot be renamed and replaced.
 FIXED = "fixed"
+#: A read-only copy of git's settings, without credentials.
+FILTERED = "filtered"
+#: The access of those kinds that only refine another. `mounts` tells them apart.
+_BASIC_ACCESS = {FIXED: WRITE, FILTERED: READ}
 
 SYSTEM_FOLDERS = (
     "/bin",
@@ -57,6 +61,8 @@ class SandboxLayout:
         self.copies: dict[str, dict[str, bytes] | None] = {}
         #: The texts of the files that the sandbox creates where it shows nothing of the host's.
         self.files: dict[str, str] = {}
+        #: The texts that the sandbox shows in the place of these read-only files.
+        self.filtered: dict[str, str] = {}
         #: The paths of `offer` and `offer_copy`, including those that needed no entry.
         self.offered: set[str] = set()
         self._granted: set[str] = set()
@@ -65,7 +71,7 @@ class SandboxLayout:
         """Return the access that applies to a path, or None if no entry covers it."""
         while path:
             if access := self.entries.get(path):
-                return WRITE if access == FIXED else access
+                return _BASIC_ACCESS.get(access, access)
             path = path.rpartition("/")[0]
         return None
 
@@ -122,6 +128,12 @@ class SandboxLayout:
         if self.is_writable(path) and path not in self._granted:
             self.entries[path] = READ
 
+    def filter(self, path: str, text: str) -> None:
+        """Show another text in the place of a file that is read-only."""
+        if self.access(path) == READ:
+            self.entries[path] = READ
+            self.filtered[path] = text
+
     def hide(self, path: str) -> None:
         """Hide a path, unless the user has granted exactly that path."""
         if path not in self._granted:
@@ -132,6 +144,8 @@ class SandboxLayout:
         result = SandboxLayout()
         for path in sorted(self.entries):
             access = self.entries[path]
+            if access == READ and path in self.filtered:
+                access = FILTERED
             inherited = result.access(path)
             if access == inherited != PRIVATE or (access == HIDDEN and not self._needs_cover(path, inherited)):
                 continue
@@ -161,13 +175,14 @@ def covers(mounts: dict[str, str]) -> dict[str, str]:
     return {
         path: access
         for path, access in mounts.items()
-        if access in (READ, HIDDEN) and layout.is_visible(path.rpartition("/")[0])
+        if access in (READ, FILTERED, HIDDEN) and layout.is_visible(path.rpartition("/")[0])
     }
 
 
 def describe(mounts: dict[str, str]) -> dict[str, list[str]]:
     """Return the paths by access, for `inspect`."""
-    return {kind: [path for path in mounts if mounts[path] == kind] for kind in (WRITE, READ, PRIVATE, HIDDEN)}
+    kinds = (WRITE, READ, FILTERED, PRIVATE, HIDDEN)
+    return {kind: [path for path in mounts if mounts[path] == kind] for kind in kinds}
 
 
 def contains(folder: str, path: str) -> bool:
@@ -196,12 +211,21 @@ def check_grant(option: str, path: str) -> None:
 
 
 def encode(mounts: dict[str, str]) -> bytes:
-    """Return the entries in the form in which the switch keeps them: ACCESS:PATH, each followed by a zero byte."""
-    return "".join(f"{access}:{path}\0" for path, access in mounts.items()).encode(errors="surrogateescape")
+    """Return the entries in the form in which the switch keeps them: ACCESS:PATH, each followed by a zero byte.
+
+    A refined kind follows an entry with its basic access, which a switch that does not know the kind then uses.
+    """
+    records = []
+    for path, access in mounts.items():
+        if access in _BASIC_ACCESS and access != FIXED:
+            records.append(f"{_BASIC_ACCESS[access]}:{path}\0")
+        records.append(f"{access}:{path}\0")
+    return "".join(records).encode(errors="surrogateescape")
 
 
 def decode(data: bytes) -> dict[str, str]:
     """Return the entries of `encode`. The data may come from any user, so anything malformed is left out."""
-    fields = (record.partition(":") for record in data.decode(errors="surrogateescape").split("\0")[:MAX_ENTRIES])
-    kinds = (READ, WRITE, PRIVATE, HIDDEN, FIXED)
+    records = data.decode(errors="surrogateescape").split("\0")[: 2 * MAX_ENTRIES]
+    fields = (record.partition(":") for record in records)
+    kinds = (READ, WRITE, PRIVATE, HIDDEN, *_BASIC_ACCESS)
     return {path: access for access, _, path in fields if access in kinds and path.startswith("/")}

@@ -31,8 +31,9 @@ _UNSPEC = bytes(2)
 _UNIX = AF_UNIX.to_bytes(2, "little")
 #: The sockets of nscd(8) and nss-resolve(8), where glibc would ask a host resolver that does not know our names.
 _HOST_RESOLVER_SOCKETS = (b"/var/run/nscd/socket", b"/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolve")
-#: Those through which a lookup would leave despite an allow list. nss-mdns asks avahi-daemon(8).
-_LEAKING_SOCKETS = (b"/nscd/socket", b"/systemd/resolve/io.systemd.Resolve", b"/avahi-daemon/socket")
+#: Those through which a lookup would leave despite an allow list. nss-mdns asks avahi-daemon(8), and resolvectl(1) asks
+#: systemd-resolved over the system's D-Bus.
+_LEAKING_SOCKETS = (b"/nscd/socket", b"/io.systemd.Resolve", b"/avahi-daemon/socket", b"/dbus/system_bus_socket")
 
 
 def connect(worker: Worker, program: TrappedProgram, call: Call, started_at: int = 0) -> None:

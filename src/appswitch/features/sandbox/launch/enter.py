@@ -153,7 +153,7 @@ class Sandbox:
         root = NewRoot(private_dir)
         root.add_system()
         for path, access in sorted((self._mounts | own_files).items()):
-            root.add(path, access)
+            root.add(path, access, self._layout.filtered.get(path, ""))
         for folder, files in self._layout.copies.items():
             root.copy_files(folder, files)
         root.add_links(self._layout.links)

@@ -1,48 +1,35 @@
-"""Finds the git hooks that would behave differently in a sandbox, where git itself would exit with 0."""
+"""Protects the scripts to which git's hooks are linked, and finds the hooks that cannot run in a sandbox."""
 
 import os
 
 from appswitch.features.sandbox.launch import paths
-from appswitch.model.sandbox import git_index
+from appswitch.model.sandbox.git_guards import HOOK_NAMES
+from appswitch.model.sandbox.home import quoted
 from appswitch.model.sandbox.layout import HIDDEN, SandboxLayout
 
-#: The hooks of githooks(5) that commands in a worktree run.
-_NAMES = (
-    *("pre-commit", "pre-merge-commit", "prepare-commit-msg", "commit-msg", "post-commit", "pre-push", "pre-rebase"),
-    *("post-checkout", "post-merge", "post-rewrite", "applypatch-msg", "pre-applypatch", "post-applypatch"),
-    *("pre-auto-gc", "reference-transaction", "post-index-change", "sendemail-validate"),
-)
+#: The search for a hook's hard links ends after so many files. Any further link stays writable.
+_MAX_SEARCHED = 200_000
 #: The kernel reads this much of a script's first line.
 _MAX_SHEBANG_SIZE = 256
 
 
 class GitHooks:
-    """The hooks of one worktree. `folders` are where git may look for them, and `index` is the path of its index."""
+    """The hooks of one worktree. `folders` are where git may look for them, and `repository` is its git folder."""
 
-    def __init__(self, layout: SandboxLayout, worktree: str, folders: list[str], index: str) -> None:
+    def __init__(self, layout: SandboxLayout, folders: list[str], repository: str) -> None:
         self._layout = layout
-        self._worktree = worktree
-        self._folders = list(dict.fromkeys(folders))
-        self._index = index
-        entries = (entry for folder in self._folders for entry in paths.list_folder(folder))
-        self.files = sorted(entry.path for entry in entries if entry.name in _NAMES and paths.is_program(entry.path))
+        self.repository = repository
+        entries = (entry for folder in dict.fromkeys(folders) for entry in paths.list_folder(folder))
+        self.files = sorted(each.path for each in entries if each.name in HOOK_NAMES and paths.is_program(each.path))
 
     def warnings(self) -> list[str]:
-        """Return warnings of the hooks that cannot run, and of those that git cannot update."""
+        """Return warnings of the hooks that cannot run, which git would skip without a message."""
         warnings = []
         for hook in self.files:
             if missing := self._missing(hook) or self._missing(_interpreter(hook)):
                 warnings.append(
                     f"git's {os.path.basename(hook)} hook cannot run, because {missing} is missing in the sandbox: "
                     f"add --read {_quoted(missing)}"
-                )
-        for folder in map(scripts_folder, self._folders):
-            if self._is_tracked_and_protected(real := os.path.realpath(folder)):
-                shown = _shortened(real)
-                warnings.append(
-                    f"git tracks the hooks in {shown}, which are read-only in the sandbox, so `git commit -a` after a "
-                    f"switch or merge can undo changes to them: to let the program edit them, add --write "
-                    f"{_quoted(shown)}"
                 )
         return warnings
 
@@ -62,13 +49,41 @@ class GitHooks:
             return os.path.normpath(os.path.join(os.path.dirname(path), links[path]))
         return path
 
-    def _is_tracked_and_protected(self, folder: str) -> bool:
-        if not folder.startswith(f"{self._worktree}/") or self._layout.is_writable(folder):
-            return False
-        name = folder[len(self._worktree) + 1 :]
-        if name.startswith(".git/"):  # the usual case, in which the index need not be read
-            return False
-        return git_index.is_tracked(paths.read_bytes(self._index, git_index.MAX_SIZE), os.fsencode(name))
+
+def protect_linked_scripts(layout: SandboxLayout, folder: str, worktree: str) -> None:
+    """Protect the files of which a folder of hooks has a symbolic or a hard link, unless that folder is writable."""
+    if layout.is_writable(os.path.realpath(folder)):
+        return
+    shared = []
+    for entry in paths.list_folder(folder):
+        try:
+            if entry.is_symlink():
+                _protect_target(layout, entry.path)
+            if entry.is_file() and entry.stat().st_nlink > 1:
+                shared.append(entry.stat())
+        except OSError:
+            continue  # the program has the same permissions
+    if shared:
+        _protect_hard_links(layout, shared, worktree)
+
+
+def _protect_target(layout: SandboxLayout, link: str) -> None:
+    """Protect a link's target. An empty folder, which git ignores, takes the place of a missing one. Raises OSError."""
+    target = os.path.realpath(link)
+    if layout.is_writable(target) and not os.path.lexists(target):
+        os.makedirs(target, 0o600)
+    paths.protect(layout, link)
+
+
+def _protect_hard_links(layout: SandboxLayout, files: list[os.stat_result], worktree: str) -> None:
+    inodes = {file.st_ino for file in files}
+    entries = paths.list_folder(worktree)
+    for entry in entries:  # the list grows during the loop
+        if not entry.is_dir(follow_symlinks=False):
+            if entry.inode() in inodes:
+                layout.protect(entry.path)
+        elif entry.name != ".git" and len(entries) < _MAX_SEARCHED:
+            entries += paths.list_folder(entry.path)
 
 
 def scripts_folder(hooks_folder: str) -> str:
@@ -82,16 +97,8 @@ def _interpreter(script: str) -> str:
     return os.fsdecode(words[0]) if words else ""
 
 
-def _shortened(path: str) -> str:
-    """Return a path as the user would type it in the current folder."""
-    try:
-        return path.removeprefix(f"{os.getcwd()}/")
-    except OSError:
-        return path
-
-
 def _quoted(path: str) -> str:
-    """Quote a path for a shell. shlex would import `re`, which slows every start."""
+    """Quote a path for a shell, if it needs that."""
     if all(character.isalnum() or character in "/._-@+" for character in path):
         return path
-    return "'" + path.replace("'", "'\\''") + "'"
+    return quoted(path)

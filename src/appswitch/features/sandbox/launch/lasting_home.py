@@ -16,7 +16,6 @@ from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.own_files import OwnFiles
 from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
-from appswitch.model.sandbox import git_config
 from appswitch.model.sandbox import home as homes
 from appswitch.model.sandbox.layout import READ, SYSTEM_FOLDERS, SandboxLayout, contains
 from appswitch.model.sandbox.request import SandboxError
@@ -61,24 +60,14 @@ class LastingHome:
     """The set-up of the lasting home `folder`, planned from a finished layout.
 
     `real_home` is the real path of the user's own, and `closed` a read-only folder around the project, or "".
-    `git_files` has the real paths of the user's settings for git.
     """
 
     def __init__(
-        self,
-        folder: str,
-        layout: SandboxLayout,
-        environment: dict[str, str],
-        real_home: str,
-        closed: str,
-        *,
-        git_files: list[str],
+        self, folder: str, layout: SandboxLayout, environment: dict[str, str], real_home: str, closed: str
     ) -> None:
         self.folder = folder
         self._layout = layout
         self._real_home = real_home
-        # In a repository of dotfiles, an adapted file could be committed.
-        self._git_files = [path for path in git_files if not layout.is_untrusted(path)]
         shown = [*filter(layout.is_visible, {*layout.entries, *layout.offered}), *layout.copies]
         if closed and not homes.is_used_by_tools(closed, real_home):
             shown.append(closed)
@@ -103,7 +92,6 @@ class LastingHome:
         if _create_file(f"{private_dir}/{homes.PASSWD_COPY}", passwd) and passwd:
             mounts.mount_over("/etc/passwd", f"{private_dir}/{homes.PASSWD_COPY}")
         _create_file(f"{self.folder}/{homes.LOGIN_SCRIPT}", homes.lasting_login_script(self._real_home))
-        self._adapt_git_files(private_dir)
         self._remove_old_links()
         return [
             f"the sandbox's home has its own ~/{name}, so programs will not find {target} there: remove "
@@ -111,14 +99,6 @@ class LastingHome:
             for name, target in self._links.items()
             if not self._add_link(name, target) and self._layout.is_granted(target)
         ]
-
-    def _adapt_git_files(self, private_dir: str) -> None:
-        """Keep conditions such as `gitdir:~/company/` true, although the projects are not below the new $HOME."""
-        for number, path in enumerate(self._git_files):
-            text = paths.read_text(path)
-            adapted = git_config.with_absolute_conditions(text, self._real_home)
-            if adapted != text and _create_file(copy := f"{private_dir}/home-gitconfig-{number}", adapted):
-                mounts.mount_over(path, copy)
 
     def _remove_old_links(self) -> None:
         """Remove the links that only the last start needed, and record today's."""

@@ -15,7 +15,7 @@ from appswitch.model.sandbox.layout import READ, SandboxLayout
 
 #: The kernel's limit for one lookup.
 _MAX_LINKS = 40
-_MAX_FILE_SIZE = 1 << 20
+MAX_FILE_SIZE = 1 << 20
 
 
 def expand_home(path: str, home: str) -> str:
@@ -141,7 +141,7 @@ def read_text(path: str) -> str:
     return os.fsdecode(read_bytes(path))
 
 
-def read_bytes(path: str, limit: int = _MAX_FILE_SIZE) -> bytes:
+def read_bytes(path: str, limit: int = MAX_FILE_SIZE) -> bytes:
     """Return the start of a regular file, or nothing for anything else. A pipe in its place does not block."""
     try:
         if not stat.S_ISREG(os.stat(path).st_mode):

@@ -7,22 +7,15 @@ added only if that repository itself names the folder as its worktree.
 import os
 
 from appswitch.features.sandbox.launch import paths, pre_commit
-from appswitch.features.sandbox.launch.hooks import GitHooks, scripts_folder
-from appswitch.model.sandbox import git_config, git_index
-from appswitch.model.sandbox.layout import HIDDEN, WRITE, SandboxLayout
+from appswitch.features.sandbox.launch.hooks import GitHooks, protect_linked_scripts, scripts_folder
+from appswitch.model.sandbox import git_config, git_guards, git_index
+from appswitch.model.sandbox.layout import HIDDEN, READ, WRITE, SandboxLayout
 
 _INCLUDES = ("include.path", "includeif.path")
 #: The limit of git itself.
 _MAX_INCLUDE_DEPTH = 10
 _MAX_SUBMODULE_DEPTH = 12
-#: git's automatic maintenance locks the files of all worktrees, so it would fail after each commit.
-_NO_MAINTENANCE = {
-    "GIT_CONFIG_COUNT": "2",
-    "GIT_CONFIG_KEY_0": "maintenance.auto",
-    "GIT_CONFIG_VALUE_0": "false",
-    "GIT_CONFIG_KEY_1": "gc.auto",
-    "GIT_CONFIG_VALUE_1": "0",
-}
+_SYSTEM_SETTINGS = "/etc/gitconfig"
 
 
 class Repositories:
@@ -40,25 +33,25 @@ class Repositories:
         #: The hooks of each worktree.
         self._hooks: dict[str, GitHooks] = {}
         self._warnings: list[str] = []
-        #: The real paths of the user's configuration files, including those that they include.
-        self.user_files: list[str] = []
+        #: The texts of the user's settings, and of the system's and the repositories', by their real paths.
+        self._user_settings: dict[str, str] = {}
+        self._other_settings: dict[str, str] = {}
+        self._has_other_worktrees = False
         #: The checkouts whose `.git` was added for a linked worktree or a submodule.
         self.main_checkouts: list[str] = []
         #: The variables that git needs in the sandbox.
         self.variables: dict[str, str] = {}
 
     def add_user_configuration(self) -> None:
-        """Add the user's settings, read-only. git normally keeps passwords in other files."""
+        """Add the user's settings, read-only. `filter_settings` later takes their credentials out."""
+        for file, text in self._with_includes(_SYSTEM_SETTINGS, trusted_only=True):
+            self._other_settings[os.path.realpath(file)] = text
+        self._seen.clear()
         for path in (f"{self._home}/.gitconfig", f"{self._config_home}/git/config"):
             for file, text in self._with_includes(path, trusted_only=True):
                 self._user_hooks += git_config.values(text, "core.hookspath")
                 self._add_settings(file)
-                self.user_files.append(os.path.realpath(file))
-                if git_config.has_credentials(text) and self._layout.is_visible(os.path.realpath(file)):
-                    self._warnings.append(
-                        f"the program can read a password or token in {file}: move it to a credential helper, or to "
-                        "an included file that you give to --hide"
-                    )
+                self._user_settings[os.path.realpath(file)] = text
                 for named in git_config.values(text, "core.excludesfile", "core.attributesfile", "commit.template"):
                     self._add_settings(self._expand(named, self._home))
         for folder in self._user_hooks:
@@ -121,6 +114,50 @@ class Repositories:
         if self._pre_commit_home and self._layout.access(os.path.realpath(cache)):
             self.variables["PRE_COMMIT_HOME"] = cache
 
+    def filter_settings(self) -> None:
+        """Show copies of the settings without credentials, except of a file that the user has named or works on."""
+        for path, text in self._other_settings.items():
+            is_project_file = self._layout.is_untrusted(path) and not _is_in_repository(path)
+            is_wanted = is_project_file or self._layout.is_granted(path)
+            if not is_wanted and (copy := git_config.without_credentials(text)) != text:
+                self._layout.filter(path, copy)
+        for path, text in self._user_settings.items():
+            if self._layout.is_untrusted(path):  # in a repository of dotfiles, the copy could be committed
+                continue
+            # A condition such as `gitdir:~/company/` must stay true, although the sandbox has another $HOME.
+            copy = git_config.with_absolute_conditions(text, os.path.realpath(self._home))
+            if not self._layout.is_granted(path):
+                self._layout.filter(path, git_config.without_credentials(copy))
+            elif copy != text:
+                self._layout.filter(path, copy)
+
+    def add_guards(self) -> dict[str, str]:
+        """Add the files of `git_guards` to a finished layout, and return the variables that they need."""
+        guards = git_guards.GitGuards()
+        if self._has_other_worktrees:
+            guards.stop_maintenance()
+        texts = (*self._user_settings.values(), *self._other_settings.values())
+        filters = (command for text in texts for command in git_config.values(text, "filter.process"))
+        if self._hooks and any("lfs" in command for command in filters):
+            guards.guard_lfs()
+        for worktree, hooks in self._hooks.items():
+            if protected := self._protected_files(worktree):
+                guards.guard_files(hooks.repository, protected, [os.path.basename(file) for file in hooks.files])
+        self._layout.files |= guards.files
+        self._layout.links |= guards.links
+        return git_guards.VARIABLES if guards.files else {}
+
+    def _protected_files(self, worktree: str) -> list[str]:
+        """Return the paths in a worktree that git could track, but cannot write."""
+        return [
+            path[len(worktree) + 1 :]
+            for path, access in self._layout.entries.items()
+            if access in (READ, HIDDEN)
+            and path.startswith(f"{worktree}/")
+            and "/.git/" not in f"{path[len(worktree) :]}/"
+            and not os.path.lexists(f"{path}/.git")
+        ]
+
     def warnings(self) -> list[str]:
         """Return the warnings for the user. The layout must have its tools by now, because a hook may be one."""
         of_hooks = [warning for hooks in self._hooks.values() for warning in hooks.warnings()]
@@ -133,8 +170,8 @@ class Repositories:
         for path in hidden:
             if git_index.is_tracked(index, os.fsencode(path[len(worktree) + 1 :])):
                 self._warnings.append(
-                    f"git tracks {path}, so the program can read it in the history, and `git commit -a` would commit "
-                    "it as emptied: hide only files that git does not track"
+                    f"git tracks {path}, so the program can read it in the history, and `git commit -a` will fail: "
+                    "hide only files that git does not track"
                 )
 
     def _protect_repository(self, repository: str, worktree: str, depth: int = 0) -> None:
@@ -153,14 +190,19 @@ class Repositories:
         for path in (f"{common}/config", f"{own}/config.worktree"):
             for file, text in self._with_includes(path):
                 paths.protect(self._layout, file)
+                self._other_settings[os.path.realpath(file)] = text
                 hooks += git_config.values(text, "core.hookspath")
         for path in (*self._user_hooks, *hooks):
             if (folder := scripts_folder(self._expand(path, worktree))) != worktree:
                 self._protect_folder(folder)
+        for path in dict.fromkeys((f"{common}/hooks", *self._user_hooks, *hooks)):
+            folder = self._expand(path, worktree)
+            for each in {os.path.normpath(folder), scripts_folder(folder)}:
+                protect_linked_scripts(self._layout, each, worktree)
         if self._layout.is_writable(worktree):
             # The user's own settings may depend on a condition, so any of them could apply, or none.
             folders = [self._expand(path, worktree) for path in hooks[-1:] or (*self._user_hooks, f"{common}/hooks")]
-            self._hooks[worktree] = GitHooks(self._layout, worktree, folders, f"{own}/index")
+            self._hooks[worktree] = GitHooks(self._layout, folders, own)
 
     def _protect_submodules(self, folder: str, depth: int) -> None:
         if depth > _MAX_SUBMODULE_DEPTH or os.path.islink(folder):
@@ -181,7 +223,7 @@ class Repositories:
             self._layout.entries[own] = WRITE
         for entry in paths.list_folder(f"{common}/worktrees"):
             if entry.path != own and (dot_git := _first_line(f"{entry.path}/gitdir")):
-                self.variables |= _NO_MAINTENANCE
+                self._has_other_worktrees = True
                 paths.protect(self._layout, os.path.dirname(os.path.join(entry.path, dot_git)))
 
     def _protect_linked_worktree(self, common: str, own: str, worktree: str) -> None:
@@ -226,6 +268,10 @@ class Repositories:
 
     def _expand(self, path: str, base: str) -> str:
         return self._home + path[1:] if path.startswith("~/") else os.path.join(base, path)
+
+
+def _is_in_repository(path: str) -> bool:
+    return "/.git/" in path or os.path.isfile(f"{os.path.dirname(path)}/HEAD")
 
 
 def _first_line(path: str) -> str:

@@ -11,7 +11,8 @@ from appswitch.features.sandbox.launch import paths
 from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
 from appswitch.linux.isolation.mounts import NO_DEVICES, NO_SETUID, READ_ONLY
-from appswitch.model.sandbox.layout import DEVICES, FIXED, HIDDEN, PRIVATE, READ, WRITE
+from appswitch.model.sandbox import git_config
+from appswitch.model.sandbox.layout import DEVICES, FILTERED, FIXED, HIDDEN, PRIVATE, READ, WRITE
 from appswitch.model.sandbox.request import SandboxError
 
 _ATTRIBUTES = {READ: READ_ONLY | NO_SETUID | NO_DEVICES, WRITE: NO_SETUID, FIXED: NO_SETUID}
@@ -55,8 +56,8 @@ class NewRoot:
             self._attach("/dev/pts", terminals)
         self.add_links(_DEVICE_LINKS)
 
-    def add(self, path: str, access: str) -> None:
-        """Mount one entry of a layout, after those above it. Raises SandboxError."""
+    def add(self, path: str, access: str, text: str = "") -> None:
+        """Mount one entry of a layout, after those above it. `text` is that of a filtered file. Raises SandboxError."""
         try:
             if access == PRIVATE or (access == HIDDEN and stat.S_ISDIR(os.lstat(path).st_mode)):
                 folder = _new_folder("700" if access == PRIVATE else "755")
@@ -64,6 +65,9 @@ class NewRoot:
                 self._folders[path] = folder
                 if access == HIDDEN:
                     self._to_seal.append(folder)
+            elif access == FILTERED:
+                with libc.closing_fd(_mount_of_text(self._private_dir, text)) as copy:
+                    self._attach(path, copy)
             elif access == HIDDEN:
                 self._bind(path, f"{self._private_dir}/{_EMPTY_FILE}", _ATTRIBUTES[READ])
             else:
@@ -105,8 +109,9 @@ class NewRoot:
         """Create files with these texts, except where a mount or a link has brought the host's."""
         for path, text in files.items():
             if place := self._create_parents(path):
+                mode = 0o755 if text.startswith("#!") else 0o644
                 try:
-                    file = os.open(place[1], os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644, dir_fd=place[0])
+                    file = os.open(place[1], os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=place[0])
                 except FileExistsError:
                     continue
                 with libc.closing_fd(file):
@@ -159,11 +164,13 @@ class NewRoot:
 
 
 def cover_again(path: str, access: str, private_dir: str) -> None:
-    """Restore a read-only or hidden entry in the current root, if the host has replaced its file. Raises OSError."""
+    """Restore an entry of `layout.covers` in the current root, if the host has replaced its file. Raises OSError."""
     with libc.closing_fd(mounts.open_exactly(path)) as file:
         if mounts.is_mount_point(file):
             return
-        if access == READ:
+        if access == FILTERED and stat.S_ISREG(os.fstat(file).st_mode):
+            cover = _mount_of_text(private_dir, git_config.without_credentials(_read_exactly(path)))
+        elif access in (READ, FILTERED):
             cover = mounts.clone(file, _ATTRIBUTES[READ])
         elif stat.S_ISDIR(os.fstat(file).st_mode):
             cover = mounts.create("tmpfs", _ATTRIBUTES[READ], mode="755")
@@ -172,6 +179,27 @@ def cover_again(path: str, access: str, private_dir: str) -> None:
                 cover = mounts.clone(empty_file, _ATTRIBUTES[READ])
         with libc.closing_fd(cover):
             mounts.attach(cover, file)
+
+
+def _read_exactly(path: str) -> str:
+    """Return the text of a file, without following any link. Raises OSError."""
+    folder, name = os.path.split(path)
+    with (
+        libc.closing_fd(mounts.open_exactly(folder)) as parent,
+        libc.closing_fd(mounts.open_in(parent, name, os.O_RDONLY)) as file,
+    ):
+        return os.fsdecode(os.read(file, paths.MAX_FILE_SIZE))
+
+
+def _mount_of_text(private_dir: str, text: str) -> int:
+    """Return a detached, read-only mount of a new file with this text. Raises OSError."""
+    name = f"settings-{os.urandom(8).hex()}"
+    with (
+        libc.closing_fd(mounts.open_exactly(private_dir)) as folder,
+        libc.closing_fd(mounts.open_in(folder, name, os.O_WRONLY | os.O_CREAT | os.O_EXCL)) as file,
+    ):
+        os.write(file, os.fsencode(text))
+        return mounts.clone(file, _ATTRIBUTES[READ])
 
 
 def _new_folder(mode: str) -> int:

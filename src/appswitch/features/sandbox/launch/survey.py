@@ -54,8 +54,6 @@ class Survey:
         for folder in writable:
             repositories.add_worktree(folder)
         repositories.add_pre_commit()
-        #: The variables that the sandbox sets, unless the user passes others of these names.
-        self.variables = repositories.variables
 
         self._add_tools(program)
         self.warnings = [
@@ -76,9 +74,10 @@ class Survey:
             surroundings.close_real_home(self.layout, self.real_home, self.working_folder)
         self.lasting_home: LastingHome | None = None
         if home_folder:
-            self.lasting_home = LastingHome(
-                home_folder, self.layout, environment, self.real_home, closed, git_files=repositories.user_files
-            )
+            self.lasting_home = LastingHome(home_folder, self.layout, environment, self.real_home, closed)
+        repositories.filter_settings()
+        #: The variables that the sandbox sets, unless the user passes others of these names.
+        self.variables = repositories.variables | repositories.add_guards()
 
     def discard_rules(self) -> DiscardRules:
         """Return the rules for the report of the files that disappear with the sandbox."""
