@@ -30,6 +30,7 @@ Files that outlive a switch:
     part-hosts.json          0.6.0   PART_HOSTS_FILE     features/apps/supervisor/part_hosts.py
     labels from an image     0.5.0   LABELS_FILE         features/containers/engines/saved_labels.py
     a profile's home's name  0.6.0                       model/options/profile.py
+    the record of a home     0.10.0  HOME_RECORD         model/sandbox/home_records.py
     the links of a home      0.6.0                       features/sandbox/launch/lasting_home.py
     browser.json             0.9.0                       features/apps/browse/profiles.py
     a remembered command     0.9.0   COMMAND_FILE        cli/commands/app/remembered_commands.py
@@ -134,6 +135,7 @@ POLICY_FILE = 1
 TRUST_FILES = (1, 2)
 RESERVATIONS_FILE = 1
 SANDBOX_FILE = 1
+HOME_RECORD = 1
 COMPOSE_FILE = 1
 LABELS_FILE = 1
 PART_SET_FILE = 1

@@ -10,7 +10,7 @@ _COMMANDS = {
     *("allow", "audit", "completion", "config", "denials", "down", "drain", "events", "fault", "flows", "inspect"),
     *("join", "key", "leave", "logs", "members", "policy", "profile", "ps", "reservations", "resolve", "services"),
     *("status", "stop", "tag", "token", "top", "trust", "undrain", "version", "wait", "help", "--version"),
-    *("apparmor", "container", "debug", "ui"),
+    *("apparmor", "container", "debug", "home", "ui"),
 }
 _APP_SUBCOMMANDS = ("ps", "logs")
 

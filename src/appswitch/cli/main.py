@@ -24,6 +24,7 @@ COMMANDS = {
     "run": "run a program with its own name, virtual IP and tags",
     "app": "run an application from app.toml or a Procfile",
     "profile": "add or list saved options of run, as for a coding agent",
+    "home": "list or prune the lasting homes of sandboxes",
     "up": "start the switch (run does that automatically)",
     "down": "stop the switch",
     "status": "show the switch's state, problems and counters",

@@ -120,7 +120,7 @@ def test_playwright_finds_its_browser(laptop):
 def test_pre_commit_runs_an_installed_hook_while_changes_are_unstaged(laptop):
     laptop.native((SOURCES / "pre_commit_projects.sh").read_text())
     commit = "echo new | tee staged unstaged; git add staged; git commit -qm partial"
-    done = laptop.run(f"{commit}; grep -rl hunter2 ~ || true")
+    done = laptop.run(f"{commit}; grep -rl hunter2 ~ {laptop.home} || true")
     assert done.stdout == "new\n"
     assert "the hook ran" in done.stderr
     assert laptop.native("git status --short") == " M unstaged\n"

@@ -52,6 +52,8 @@ def test_a_confined_copy(own_host, folder_on):
     logs = inside(shop, f"cat {secret}; echo [$TOKEN]; grep -ahs TOKEN= /proc/*/environ; ./appswitch app logs web")
     assert f"at {shop.path}/data/shop with /own" in logs
     assert ("hunter2" in logs, "[]" in logs, "TOKEN=" in logs, "cache" in logs) == (False, True, False, False)
+    inside(shop, "echo kept > ~/notes; ! touch ../lost")
+    assert inside(shop, "cat ~/notes") == "kept\n"
     assert (places["INSIDE"].exists(), places["OUTSIDE"].exists()) == (True, False)
 
     tool = shutil.copy("/bin/true", own_host.work)

@@ -1,7 +1,6 @@
 """An ordinary user's machine: a home folder with secrets and a project, a runtime folder, and the user's own switch."""
 
 import os
-import shlex
 import shutil
 import socket
 import subprocess
@@ -82,14 +81,6 @@ class Laptop:
         keywords = {"cwd": self.project} | keywords | {"env": self.env | way_env | keywords.get("env", {})}
         words = ["--sandbox", *way_options, *map(str, options)]
         return self.switch.check(["sh", "-ec", script], options=words, status=status, **keywords)
-
-    def reports(self, script: str, *options: object, way: str = "launcher") -> str:
-        """Run a shell script in a sandbox, and return its standard error, including what follows its exit."""
-        way_options, way_env = WAYS[way]
-        words = ["--sandbox", *way_options, *map(str, options)]
-        command = self.switch.command_line(["sh", "-ec", script], options=words)
-        variables = [f"{name}={value}" for name, value in way_env.items()]
-        return self.native(f'text=$(env {shlex.join([*variables, *command])} 2>&1); printf %s "$text"')
 
     def refusal(self, *options: object, **keywords) -> str:
         """Return the one line with which `run` refuses these options."""

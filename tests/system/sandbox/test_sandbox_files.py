@@ -27,10 +27,11 @@ def test_only_the_working_folder_is_writable_and_secrets_and_sockets_do_not_exis
     assert [sandboxed.errno(attempt) for attempt in attempts] == ["ENOENT"] * len(attempts)
     assert sandboxed.errno(f"read('/proc/{control.pid}/root{laptop.secret}')") == "EACCES"
     assert sandboxed.errno(f"read('/proc/{control.pid}/environ')") == "EACCES"
-    assert [sandboxed.errno(f"write('{path}/new')") for path in ("", "/etc", "/usr", "/dev")] == ["EROFS"] * 4
+    read_only = ("", "/etc", "/usr", "/dev", "..", laptop.home)
+    assert [sandboxed.errno(f"write('{path}/new')") for path in read_only] == ["EROFS"] * len(read_only)
 
     name = f"made-in-{laptop.top.name}"
-    private_folders = (laptop.home, laptop.runtime, "/tmp", "/var/tmp", "/dev/shm")
+    private_folders = (laptop.runtime, "/tmp", "/var/tmp", "/dev/shm")
     for folder in (laptop.project, *private_folders):
         sandboxed(f"write('{folder}/{name}')")
     assert (laptop.project / name).exists()
@@ -80,9 +81,10 @@ def test_options_add_and_take_away_and_the_deeper_path_decides(laptop):
     [program] = laptop.switch.cli("inspect", "layered", "-o", "json")["programs"]
     shown = program["options"]["sandbox"]
     assert shown["write"] == [f"{lib}/out", str(laptop.project)]
-    assert shown["hidden"] == [f"{lib}/private", f"{laptop.project}/deploy/prod/.env"]
+    assert {f"{lib}/private", f"{laptop.project}/deploy/prod/.env"} <= set(shown["hidden"])
     assert {"/usr", str(lib)} <= set(shown["read"])
-    assert str(laptop.home) in shown["private"]
+    assert "/tmp" in shown["private"]
+    assert shown["home"] == [actor("os.environ['HOME']")]
     assert ["read", str(lib)] in [line.split()[1:] for line in laptop.switch.cli("inspect", "layered").splitlines()]
 
 
@@ -169,7 +171,7 @@ def test_the_certificates_of_git_and_package_managers_are_readable_but_nothing_b
     names = ["GIT_SSL_CAINFO", "PIP_CERT", "npm_config_cafile", "CARGO_HTTP_CAINFO"]
     env = {name: str(laptop.file(laptop.home / "certs" / name, f"{name}\n")) for name in names}
     env["GIT_SSL_KEY"] = str(laptop.file(laptop.home / "certs/key"))
-    script = f'cat ${" $".join(names)}; test ! -w $PIP_CERT; test ! -e ~/certs/key; test -z "$GIT_SSL_KEY"'
+    script = f'cat ${" $".join(names)}; test ! -w $PIP_CERT; test ! -e {env["GIT_SSL_KEY"]}; test -z "$GIT_SSL_KEY"'
     assert laptop.run(script, env=env).stdout.split() == names
 
 
@@ -240,7 +242,7 @@ def test_root_must_give_a_user(switch):
         assert "cannot confine root" in done.stderr
     modes.ORDINARY.give(switch.work)
     script = "touch made ~/private; id -u; test ! -e /root"
-    options = ["--sandbox", "--user", f"{modes.ORDINARY.uid}:{modes.ORDINARY.gid}"]
+    options = ["--sandbox", "--home", "none", "--user", f"{modes.ORDINARY.uid}:{modes.ORDINARY.gid}"]
     assert (
         switch.check(["sh", "-ec", script], options=options, status=0, **keywords).stdout == f"{modes.ORDINARY.uid}\n"
     )

@@ -38,7 +38,7 @@ def test_commits_work_and_hooks_and_configuration_are_read_only(laptop):
         "mv .git/hooks .git/old",
         "mv .git old",
         "echo >> ~/.gitconfig",
-        "cat ~/.git-credentials",
+        f"cat {laptop.home}/.git-credentials",
     ]
     assert refused(actor, *attempts) == attempts
     laptop.native("git config branch.main.remote origin")
@@ -81,8 +81,9 @@ def test_a_linked_worktree_commits_and_leaves_the_others_alone(laptop):
 
 def test_private_folders_stay_writable_beside_the_main_checkout(laptop):
     laptop.native("git worktree add -q inner")
-    script = "mkdir ~/.cache ~/src/new; touch file $XDG_CACHE_HOME/file; ! touch ../new"
-    done = laptop.run(script, cwd=laptop.project / "inner", env={"XDG_CACHE_HOME": f"{laptop.project}/.cache"})
+    script = "mkdir ~/.cache; touch file $XDG_CACHE_HOME/file; ! touch ../new"
+    env = {"XDG_CACHE_HOME": f"{laptop.project}/.cache"}
+    done = laptop.run(script, "--home", "none", cwd=laptop.project / "inner", env=env)
     assert "Read-only file system" in done.stderr
 
 

@@ -1,12 +1,14 @@
-"""A sandbox's home: a lasting one with --home, and the report of what a temporary one discards."""
+"""A sandbox's home: the project's own, that of --home, and a throwaway one."""
 
 import contextlib
+import json
 import os
 import shutil
 import stat
 
 import pytest
 
+from appswitch.model.options.profile import project_names
 from support.modes import MODES, MYSELF, ORDINARY
 from support.switch import Switch
 
@@ -24,7 +26,7 @@ def test_a_home_lasts_is_private_and_has_the_users_tools(laptop, way):
     laptop.file(laptop.top / "config/git/ignore", "ignored\n")
     laptop.env["XDG_CONFIG_HOME"] = str(laptop.top / "config")
     home = laptop.home / "agents/one"
-    assert laptop.reports('echo token > "${XDG_CONFIG_HOME:-$HOME/.config}/login"', "--home", home, way=way) == ""
+    assert laptop.run('echo token > "${XDG_CONFIG_HOME:-$HOME/.config}/login"', "--home", home, way=way).stderr == ""
     assert stat.S_IMODE(home.stat().st_mode) == 0o700
     script = f"cat ~/.config/login ~/.gitconfig ~/.config/git/ignore; tool; test ! -e {laptop.secret}"
     done = laptop.run(f"{script}; echo ~", "--home", home, way=way)
@@ -55,7 +57,17 @@ def test_added_paths_appear_in_the_home_only_while_they_are_added(laptop):
     laptop.run("touch ~/.cache/uv/shared", "--home", "~/agent", "--write", cache)
     laptop.run("mkdir -p ~/.cache/uv; touch ~/.cache/uv/own", "--home", "~/agent")
     assert os.listdir(cache) == ["shared"]
-    assert "has its own ~/.cache/uv" in laptop.run("true", "--home", "~/agent", "--write", cache).stderr
+    done = laptop.run("ls ~/.cache/uv", "--home", "~/agent", "--write", cache)
+    assert (done.stdout, done.stderr) == ("shared\n", "")
+    options = ("--home", "~/agent", "--write", cache, "--hide", cache / "shared")
+    assert "has its own ~/.cache/uv" in laptop.run("true", *options).stderr
+
+
+def test_a_start_leaves_the_links_of_a_running_sandbox(laptop):
+    laptop.file(laptop.home / "notes/today", "text")
+    running = laptop.actor("--read", "~/notes")
+    laptop.run("test ! -e ~/notes/today")
+    assert running("shell('cat ~/notes/today')") == [0, "text"]
 
 
 def test_a_folder_can_be_added_after_a_path_inside_it(laptop):
@@ -134,31 +146,65 @@ def test_homes_that_would_open_too_much_are_refused_before_they_are_created(lapt
     assert os.listdir(laptop.project) == ["link"]
 
 
-@pytest.mark.parametrize("options", [[], ["--home", "~/agent"]], ids=["temporary", "lasting"])
+@pytest.mark.parametrize("options", [["--home", "none"], []], ids=["temporary", "lasting"])
 def test_a_login_shell_finds_the_tools_that_are_on_the_path_now(laptop, options):
     laptop.run("true", *options)
     with_tool(laptop)
     assert laptop.run("PATH=/usr/bin:/bin bash -lc tool", *options).stdout.endswith("found\n")
 
 
-def test_discarded_files_are_reported_but_not_caches(laptop, way):
-    caches = "mkdir -p ~/.cache/uv ~/.npm ~/.tool/tmp; touch ~/.cache/uv/a ~/.npm/a ~/.tool/tmp/a ~/.bash_history"
-    laptop.file(laptop.home / ".gitconfig")
-    assert laptop.reports(f"{caches} /tmp/a /var/tmp/a $XDG_RUNTIME_DIR/a kept; ln -s /etc ~/etc", way=way) == ""
-    report = laptop.reports(f"{caches} ~/.tool/login ../yarn.lock \"$(printf '../a\\033b')\"", way=way)
-    assert f"discarded {laptop.home}/src/a\\x1bb, {laptop.home}/src/yarn.lock, {laptop.home}/.tool/login: " in report
-    assert "--write" in report
-    assert "--home" in report
+def test_each_folder_has_its_own_home_which_follows_a_move(laptop):
+    def notes(*options, **keywords):
+        return laptop.run("cat ~/notes 2>/dev/null || true", *options, **keywords).stdout
+
+    laptop.file(laptop.home / ".config/appswitch/profiles/agent.toml", "sandbox = true")
+    laptop.run("echo kept > ~/notes")
+    assert notes(way="python") == "kept\n"
+    assert notes("--profile", "agent") == ""
+    moved = laptop.project.rename(laptop.project.with_name("moved"))
+    laptop.folder(laptop.project)
+    assert (notes(), notes(cwd=moved)) == ("", "kept\n")
+    laptop.run("test ! -e ~/notes; echo thrown away > ~/notes; ! touch ../lost", "--home", "none", cwd=moved)
+    assert notes(cwd=moved) == "kept\n"
 
 
-def test_many_discarded_files_make_one_line(laptop):
-    [line] = laptop.reports("cd; touch $(seq 2000)").splitlines()
-    assert " and 1,995 more: " in line
+def test_a_profiles_home_of_an_earlier_release_goes_to_its_folder_alone(laptop):
+    laptop.file(laptop.home / ".config/appswitch/profiles/agent.toml", "sandbox = true")
+    old = laptop.home / ".local/state/appswitch/homes" / project_names("agent", str(laptop.project))[1]
+    laptop.file(old / "login")
+    laptop.run(f"test ~ = {old}", "--profile", "agent")
+    moved = laptop.project.rename(laptop.project.with_name("moved"))
+    laptop.run("test ! -e ~/login", "--profile", "agent", cwd=laptop.folder(laptop.project))
+    laptop.run("test -e ~/login", "--profile", "agent", cwd=moved)
 
 
-def test_a_tools_many_files_do_not_crowd_discarded_work_out_of_the_report(laptop):
-    script = "cd; mkdir early .tool late; touch early/work late/work; cd .tool; seq 20000 | xargs touch"
-    assert f"discarded {laptop.home}/early/work, {laptop.home}/late/work, " in laptop.reports(script)
+def test_only_the_idle_homes_of_folders_that_are_gone_are_pruned(laptop):
+    def homes(*words):
+        return laptop.switch.control("home", *words, status=0, env=laptop.env)
+
+    def states():
+        return {os.path.basename(row["folder"]): row["state"] for row in json.loads(homes("list", "-o", "json").stdout)}
+
+    gone, busy = (laptop.folder(laptop.home / "src" / name) for name in ("gone", "busy"))
+    laptop.run("true")
+    script = f"mkdir -p ~/go/pkg; chmod 500 ~/go; ln -s {laptop.secret.parent} ~/out; printf %s ~"
+    home = laptop.run(script, cwd=gone).stdout
+    laptop.actor(cwd=busy)
+    gone.rmdir()
+    busy.rename(busy.with_name("moved"))
+    assert states() == {"busy": "in use", "gone": "gone", "project": "idle"}
+    done = homes("prune")
+    assert (f"Would remove {home}" in done.stdout + done.stderr, os.path.isdir(home)) == (True, True)
+    homes("prune", "--force")
+    assert states() == {"busy": "in use", "project": "idle"}
+    assert (os.path.exists(home), laptop.secret.exists()) == (False, True)
+
+
+def test_without_a_place_for_the_home_a_write_fails_or_the_start_does(laptop):
+    assert "Read-only" in laptop.run("! touch ~/lost", env={"HOME": "/home/absent"}).stderr
+    laptop.file(laptop.home / ".local")
+    assert "or give --home none" in laptop.refusal()
+    laptop.run("cat ~/.local; ! touch ~/lost", "--read", "~")
 
 
 def test_a_start_in_a_subfolder_and_a_shared_tmp_are_warned_of(laptop):

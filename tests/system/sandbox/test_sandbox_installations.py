@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.features.sandbox.launch import pnpm
+from appswitch.model.sandbox.home import XDG_FOLDERS, with_own_commands
 from appswitch.model.sandbox.layout import SandboxLayout
 from support.needs import need
 
@@ -34,8 +35,10 @@ def test_an_installation_has_its_files_and_no_secrets(laptop, name):
     variables = install(laptop, installation)
     lines = [f"~/{program}" for program in installation.get("programs", [])]
     lines += [f"grep -q needs ~/{file}; test ! -w ~/{file}" for file in installation.get("needs", [])]
-    lines += [f'test "${variable}" = {value}' for variable, value in variables.items()]
-    done = laptop.run("\n".join([*lines, "grep -rs secret ~ || true"]), env=variables)
+    passed = {name: value for name, value in variables.items() if name not in XDG_FOLDERS}
+    passed["PATH"] = with_own_commands(passed["PATH"], str(laptop.home), "$HOME")
+    lines += [f'test "${variable}" = {value}' for variable, value in passed.items()]
+    done = laptop.run("\n".join([*lines, f"grep -Rs secret ~ {laptop.home} || true"]), env=variables)
     assert (done.stdout, done.stderr) == ("", "")
 
 

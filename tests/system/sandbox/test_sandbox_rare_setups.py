@@ -31,10 +31,6 @@ def test_a_linked_repository_cannot_be_replaced(laptop):
     assert link.is_symlink()
 
 
-def test_a_discarded_folder_is_reported_even_if_it_cannot_be_listed(laptop):
-    assert "locked-work" in laptop.reports("mkdir -m 0 ~/locked-work")
-
-
 def test_the_switch_checks_requests_about_lists_itself(laptop):
     laptop.actor("--name", "listed", "--egress-allow", "example.test")
     with pytest.raises(SwitchError, match="unlisted"):

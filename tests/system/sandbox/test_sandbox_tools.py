@@ -35,7 +35,7 @@ def test_tools_on_path_work_without_the_credentials_beside_them(laptop):
     laptop.link(home / ".cargo/lib", laptop.secret.parent)
     laptop.script(home / "script", "true")
     path = f"{nvm}/bin:{home}/.cargo/bin:{home}/.local/bin:{home}:{home}/.ssh:/usr/bin:/bin"
-    script = "npm; cargo; .venv/bin/python; linter; own; ! grep -Rs ^secret ~; ! touch ~/.cargo/bin/cargo"
+    script = f"npm; cargo; .venv/bin/python; linter; own; ! grep -Rs ^secret ~ {home}; ! touch ~/.cargo/bin/cargo"
     assert laptop.run(script, env={"PATH": path}).stdout.split() == ["npm", "cargo", "python", "linter", "own"]
 
 

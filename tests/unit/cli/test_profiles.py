@@ -9,6 +9,7 @@ from appswitch.cli.parsing import options
 from appswitch.cli.profiles import files, merging
 from appswitch.control.errors import SwitchError
 from appswitch.model.options.profile import project_names
+from appswitch.model.sandbox.home_records import HomeRecord
 
 pytestmark = pytest.mark.security
 
@@ -46,15 +47,15 @@ def test_a_sandbox_gets_its_defaults_unless_the_profile_says_otherwise(path, tmp
     monkeypatch.chdir(tmp_path / "link")
     path.write_text("sandbox = true")
     values, applied = merged()
-    assert (values.one("--name"), applied.home_name) == project_names("agent", str(path.parent))
+    assert (values.one("--name"), applied.old_home_name) == project_names("agent", str(path.parent))
     assert values.one("--leftovers") == "stop"
     path.write_text('sandbox = true\nname = false\nhome = false\nleftovers = "Keep"')
-    values, applied = merged()
-    assert (values.one("--name"), applied.home_name, values.one("--leftovers")) == (None, "", "keep")
+    values, _ = merged()
+    assert (values.one("--name"), values.one("--home"), values.one("--leftovers")) == (None, "none", "keep")
 
 
 def test_a_home_leaves_room_for_the_path_of_a_socket():
-    _, home = project_names("opencode", "/home/alexandra/src/customer-portal-frontend")
+    home = HomeRecord("opencode", "/home/alexandra/src/customer-portal-frontend", (1, 2, "")).home
     assert len(f"/home/alexandra/.local/state/appswitch/homes/{home}/.gnupg/S.gpg-agent.browser") < 107
 
 

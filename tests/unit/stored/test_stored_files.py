@@ -1,5 +1,6 @@
 """Today's readers open, with all their values, the files that each release has stored. See README.md."""
 
+import hashlib
 import json
 import os
 import shutil
@@ -30,12 +31,14 @@ from appswitch.features.docker import identity, names, usage
 from appswitch.features.docker.link import RunningContainer
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.features.sandbox.launch.lasting_home import LastingHome
+from appswitch.features.sandbox.launch.project_homes import ProjectHomes
 from appswitch.features.secure.files import audit_log, reservation_file, trust_file
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.linux.folder_id import FolderId
 from appswitch.linux.process import procfs
 from appswitch.model.apps.singletons import Assignment
 from appswitch.model.options import host_ports, profile
+from appswitch.model.sandbox import home_records
 from appswitch.model.secure import tunnel
 from appswitch.router import membership
 from appswitch.switch import unserved_programs
@@ -292,13 +295,28 @@ def test_the_hosts_of_parts(stored: Stored) -> None:
 
 @opens("a profile's home's name", "the links of a home")
 def test_the_home_of_a_profile_is_found_and_loses_its_recorded_links(stored: Stored) -> None:
-    folder = stored.folder / "homes" / profile.project_names("agent", "/srv/ann/work")[1]
+    homes = ProjectHomes(str(stored.folder / "homes"))
+    record = homes.find(str(stored.folder), "agent", profile.project_names("agent", "/srv/ann/work")[1])
+    folder = Path(homes.path_of(record))
     for name in ("notes", "work", "unrecorded"):
         (folder / name).symlink_to(f"/srv/ann/{name}")
     home = LastingHome.__new__(LastingHome)
     home.folder, home._links = str(folder), {}
     home._remove_old_links()
     assert sorted(os.listdir(folder)) == [".appswitch-links", "unrecorded"]
+
+
+@opens_unreleased("the record of a home")
+def test_the_record_of_a_home() -> None:
+    record = home_records.decode(b"\0".join([b"1", b"agent", b"/srv/ann/work", b"7", b"12", b"0c00", b"agent-work-1"]))
+    assert record is not None
+    assert vars(record) == {
+        "profile": "agent",
+        "folder": "/srv/ann/work",
+        "identity": (7, 12, "0c00"),
+        "key": hashlib.sha256(b"\0".join([b"agent", b"7", b"12", b"0c00"])).hexdigest()[:16],
+        "home": "agent-work-1",
+    }
 
 
 @opens("the runtime's settings")

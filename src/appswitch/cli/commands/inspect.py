@@ -115,8 +115,8 @@ COMMAND = Command(
 It shows the identity, the programs and connections on this host, the listeners on all hosts, the state of
 each one that is not up, and the last 20 denials. Only an instance's own host shows the reason for its state.
 For a container of this host, it shows whether its path is direct or its engine's network, and why.
-For a sandbox, it shows the access to each path: write, read, filtered (git's settings without credentials), private
-(empty and in memory) or hidden.
+For a sandbox, it shows the access to each path: home (its lasting home), write, read, filtered (git's settings
+without credentials), private (empty and in memory) or hidden.
 It lists each process that AppSwitch traces, with the reason. `appswitch debug` lets a debugger attach to those.
 
 JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options,

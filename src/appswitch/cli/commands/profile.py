@@ -9,6 +9,7 @@ from appswitch.cli.parsing.options import OUTPUT, UsageError, Values, either, su
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.cli.profiles import files, merging
 from appswitch.control.errors import SwitchError
+from appswitch.features.sandbox.launch.project_homes import ProjectHomes
 from appswitch.model.options import profile
 
 
@@ -43,9 +44,13 @@ def _write_new(path: Path, text: bytes) -> None:
 
 def _list(values: Values, _: list[str]) -> int:
     folders = files.user_folders()
+    homes, project = ProjectHomes(folders.homes), merging.working_folder()
     rows = []
     for name in filter(profile.NAME.fullmatch, files.names_in(folders.profiles)):
-        home = f"{folders.homes}/{profile.project_names(name, merging.working_folder())[1]}"
+        try:
+            home = homes.path_of(homes.find(project, name, profile.project_names(name, project)[1]))
+        except OSError as error:
+            raise SwitchError(f"{project} cannot be used ({error.strerror}): change to another folder") from None
         rows.append((name, files.path_in(folders.profiles, name), home if os.path.isdir(home) else None))
     document = [{"name": name, "file": file, "home": home} for name, file, home in rows]
     return report(values, document, ("NAME", "FILE", "HOME"), rows)

@@ -449,9 +449,9 @@ names, for TCP and UDP. *.name covers any depth, but not the name itself. @FILE 
 after #; `none` is the empty list. To learn a list, use --egress-audit, then `appswitch policy suggest --allow-list`.
 `appswitch allow` changes the list while the program runs.
 
---sandbox makes the current folder writable, and the system's folders and the tools on PATH read-only. Home and
-temporary folders are empty, no other file exists, and only harmless environment variables pass. The program reaches
-only the sites and programs that --egress-allow names. `appswitch inspect` shows all this for a running program.
+--sandbox makes the current folder writable, and the system's folders and the tools on PATH read-only. The project
+has its own lasting home, temporary folders are empty, and no other file exists. Only harmless environment variables
+pass. The program reaches only the sites and programs that --egress-allow names. `appswitch inspect` shows all this.
 
 --profile codex reads ~/.config/appswitch/profiles/codex.toml. The command line adds to its lists, and overrides its
 other options. With a profile, a sandbox gets --leftovers stop, and its own --name and --home in each project.

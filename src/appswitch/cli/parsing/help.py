@@ -21,7 +21,20 @@ ABOUT = (
 FIRST_STEPS = ("appswitch run --name web -- python3 -m http.server 80", "appswitch run -- curl http://web/")
 #: The commands, grouped by task.
 GROUPS = {
-    "Run programs": ("run", "profile", "app", "forward", "wait", "ps", "tag", "debug", "drain", "undrain", "stop"),
+    "Run programs": (
+        "run",
+        "profile",
+        "home",
+        "app",
+        "forward",
+        "wait",
+        "ps",
+        "tag",
+        "debug",
+        "drain",
+        "undrain",
+        "stop",
+    ),
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
     "Control access": ("policy", "allow", "denials", "resolve", "fault"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
@@ -55,6 +68,7 @@ EXAMPLES = {
     "ui": ("--port 8400",),
     "policy": ("suggest --since 1h > policy.toml", "check policy.toml", "apply policy.toml", "test web db:5432"),
     "profile": ("add codex", "list"),
+    "home": ("list", "prune --force"),
     "allow": ("agent", "agent docs.example.com:443", "agent --remove @extra.txt"),
     "fault": ("add --to db:5432 --refuse --first 2", "add --from api --to db --hang --for 30s", "list", "clear"),
     "denials": ("", "--exit-code --filter client=build"),

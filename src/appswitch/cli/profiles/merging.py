@@ -9,7 +9,7 @@ from appswitch.cli.parsing.options import RUN_DIR, SWITCH, Option, Values
 from appswitch.cli.profiles import files
 from appswitch.control.errors import SwitchError
 from appswitch.model.options import profile
-from appswitch.model.sandbox.request import STOP, AppliedProfile
+from appswitch.model.sandbox.request import NO_HOME, STOP, AppliedProfile
 
 #: `run` itself opens the files of these options, so a relative path must not lead into the project.
 _OWN_FILES = ("--egress-proxy-password-file", "--trace", RUN_DIR.name)
@@ -26,7 +26,7 @@ def apply(name: str, values: Values, known: Sequence[Option]) -> AppliedProfile:
         warn(f"the profile {path} has no keys, so it restricts nothing: add options, such as sandbox = true")
     if values.flag(RUN_DIR.name):  # the command line has chosen the switch
         saved.pop(SWITCH.name, None)
-    applied = AppliedProfile(path)
+    applied = AppliedProfile(name, path)
     repeatable = {option.name for option in known if option.many}
     for option, texts in saved.items():
         if option in repeatable or not values.flag(option):
@@ -36,12 +36,12 @@ def apply(name: str, values: Values, known: Sequence[Option]) -> AppliedProfile:
     if SWITCH.name in saved:
         which_switch.choose("run", values)
     if values.flag("--sandbox"):
-        program_name, home_name = profile.project_names(name, working_folder())
+        program_name, applied.old_home_name = profile.project_names(name, working_folder())
         for option, default in (("--name", program_name), ("--leftovers", STOP)):
             if option not in saved and not values.flag(option):
                 values.put(option, default)
-        if "--home" not in saved:
-            applied.home_name = home_name
+        if "--home" in saved and not values.flag("--home"):  # home = false
+            values.put("--home", NO_HOME)
     return applied
 
 

@@ -1,7 +1,7 @@
-"""Turns the document of a profile into options of `appswitch run`, and derives a project's name and home.
+"""Turns the document of a profile into options of `appswitch run`, and derives a project's name.
 
-The name and the home depend only on the profile's name and the real path of the current folder, so a project's files
-cannot choose them.
+The name depends only on the profile's name and the real path of the current folder, so a project's files cannot
+choose it.
 """
 
 import re
@@ -42,9 +42,9 @@ def nearest(word: str, known: Collection[str]) -> str:
 
 
 def project_names(profile: str, folder: str) -> tuple[str, str]:
-    """Return the program's name and the name of its home, for a profile in the folder with this real path.
+    """Return the program's name and the old name of its home, for a profile in the folder with this real path.
 
-    Existing homes are found by that name, so it must never change.
+    The homes of releases before 0.10.0 are found by that name, so it must never change.
     """
     digest = sha256(f"{profile}\0{folder}").hex()
     words = (re.sub("[^a-z0-9]+", "-", text.lower()) for text in (profile, folder.rpartition("/")[2]))

@@ -1,6 +1,6 @@
 """Decides what a sandbox's home folder contains: a login script, and in a lasting home, links to the user's tools.
 
-A lasting home (`--home`) keeps its own path, and $HOME names it. What the sandbox shows of the real home stays where it
+A lasting home keeps its own path, and $HOME names it. What the sandbox shows of the real home stays where it
 is, so nothing is ever mounted inside a folder that the program can rearrange.
 """
 

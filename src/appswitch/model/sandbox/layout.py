@@ -19,8 +19,10 @@ HIDDEN = "hidden"
 FIXED = "fixed"
 #: A read-only copy of git's settings, without credentials.
 FILTERED = "filtered"
+#: The writable folder that is the lasting home.
+HOME = "home"
 #: The access of those kinds that only refine another. `mounts` tells them apart.
-_BASIC_ACCESS = {FIXED: WRITE, FILTERED: READ}
+_BASIC_ACCESS = {FIXED: WRITE, HOME: WRITE, FILTERED: READ}
 
 SYSTEM_FOLDERS = (
     "/bin",
@@ -63,6 +65,8 @@ class SandboxLayout:
         self.files: dict[str, str] = {}
         #: The texts that the sandbox shows in the place of these read-only files.
         self.filtered: dict[str, str] = {}
+        #: The path of the lasting home, or "".
+        self.home = ""
         #: The paths of `offer` and `offer_copy`, including those that needed no entry.
         self.offered: set[str] = set()
         self._granted: set[str] = set()
@@ -146,6 +150,8 @@ class SandboxLayout:
             access = self.entries[path]
             if access == READ and path in self.filtered:
                 access = FILTERED
+            elif path == self.home:
+                access = HOME
             inherited = result.access(path)
             if access == inherited != PRIVATE or (access == HIDDEN and not self._needs_cover(path, inherited)):
                 continue
@@ -181,7 +187,7 @@ def covers(mounts: dict[str, str]) -> dict[str, str]:
 
 def describe(mounts: dict[str, str]) -> dict[str, list[str]]:
     """Return the paths by access, for `inspect`."""
-    kinds = (WRITE, READ, FILTERED, PRIVATE, HIDDEN)
+    kinds = (HOME, WRITE, READ, FILTERED, PRIVATE, HIDDEN)
     return {kind: [path for path in mounts if mounts[path] == kind] for kind in kinds}
 
 

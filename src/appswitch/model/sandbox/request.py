@@ -5,12 +5,14 @@ from appswitch.text.command_line import Option, UsageError, Values
 
 #: The values of --leftovers.
 AUTO, STOP, KEEP = "auto", "stop", "keep"
+#: The value of --home for an empty home, which disappears with the sandbox.
+NO_HOME = "none"
 
 OPTIONS = (
     Option("--read", "PATH", "with --sandbox: also let it read this file or folder", many=True),
     Option("--write", "PATH", "with --sandbox: also let it change this file or folder", many=True),
     Option("--hide", "PATH", "with --sandbox: show this file or folder as empty", many=True),
-    Option("--home", "DIR", "with --sandbox: use this folder as its home, so that logins and caches last"),
+    Option("--home", "DIR", "with --sandbox: use this home instead of the project's own; none gives a throwaway one"),
     Option(
         "--leftovers",
         "MODE",
@@ -37,14 +39,15 @@ class SandboxError(Exception):
 class AppliedProfile:
     """What `run` must know of its profile, beyond the values of the options."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, name: str, path: str) -> None:
+        self.name = name
         self.path = path
         #: The profile and each of its @FILEs. The sandbox must not be able to change them.
         self.files = [path]
         #: The options that have values from the profile.
         self.options: list[str] = []
-        #: The name of the project's home among those of all profiles, or "" if it has none there.
-        self.home_name = ""
+        #: The name that releases before 0.10.0 have given to its home for this project.
+        self.old_home_name = ""
 
     def with_source(self, message: str) -> str:
         """Add the profile's path to an error message that is about one of its options."""

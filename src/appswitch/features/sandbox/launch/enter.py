@@ -68,8 +68,6 @@ class Sandbox:
             self._layout.files[f"{survey.real_home}/{LOGIN_SCRIPT}"] = login_script(os.fsdecode(search_path))
         self._warnings = [] if request.is_of_application else survey.warnings  # `app up` prints them once
         self._leftovers = request.leftovers
-        self._discard_rules = survey.discard_rules()
-        self._discard_rules.ignore([self._run_dir])
 
     def start_monitor(self, program_pid: int, *, allow_renames: bool = False) -> None:
         """Start the process that cleans up after the program. Raises SandboxError.
@@ -79,7 +77,7 @@ class Sandbox:
         home = self._lasting_home.folder if self._lasting_home else ""
         if home:
             home_lock.wait(home)
-        self._monitor = Monitor(self._leftovers, home, self._discard_rules)
+        self._monitor = Monitor(self._leftovers, home)
         if self._leftovers == STOP and allow_renames:  # a Landlock layer that allows renames would forbid the mounts
             self._warnings.append(_RENAMES_WARNING)
         elif self._leftovers == STOP:
@@ -158,7 +156,7 @@ class Sandbox:
             root.copy_files(folder, files)
         root.add_links(self._layout.links)
         root.add_files(self._layout.files)
-        self._monitor.hand_over([root.private_folder(path) for path in self._discard_rules.folders])
+        self._monitor.hand_over()
         root.enter()
         if self._lasting_home is not None:
             self._warnings += self._lasting_home.prepare(private_dir)

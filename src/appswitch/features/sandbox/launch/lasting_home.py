@@ -1,4 +1,4 @@
-"""Checks, creates and prepares the folder of `--home`. `model.sandbox.home` has the design.
+"""Checks, creates and prepares a sandbox's lasting home. `model.sandbox.home` has the design.
 
 An earlier program has chosen all that is in the folder. So it is prepared only inside the sandbox's root, and even
 there no link in it is followed.
@@ -6,15 +6,15 @@ there no link in it is followed.
 `run` refuses a home inside the project, one that contains the project or the real home, and one that overlaps the
 profiles or the switch's state.
 
-A missing home is created with mode 0700. No link is made where the home has a file of its own. The home's path should
-have under 80 bytes, because programs such as gpg-agent put sockets there, whose paths are limited to 107.
+A missing home is created with mode 0700. No link is made where the home has a file of its own. If the user has added
+that path, it is mounted over the home's file instead.
 """
 
 import os
 
 from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.own_files import OwnFiles
-from appswitch.linux import libc
+from appswitch.linux import folder_use, libc
 from appswitch.linux.isolation import mounts
 from appswitch.model.sandbox import home as homes
 from appswitch.model.sandbox.layout import READ, SYSTEM_FOLDERS, SandboxLayout, contains
@@ -43,7 +43,10 @@ def check(folder: str, project: str, real_homes: list[str], shared_folders: list
     if contains(folder, project):
         problems.append("contains the project, so all that lies beside it would become writable")
     if problems:
-        raise SandboxError(f"--home cannot be {folder}, because it {problems[0]}: name a new folder elsewhere")
+        raise SandboxError(
+            f"the sandbox's home cannot be {folder}, because it {problems[0]}: name a new folder elsewhere with "
+            "--home, or give --home none"
+        )
 
 
 def create(folder: str) -> None:
@@ -97,17 +100,20 @@ class LastingHome:
             f"the sandbox's home has its own ~/{name}, so programs will not find {target} there: remove "
             f"{self.folder}/{name}"
             for name, target in self._links.items()
-            if not self._add_link(name, target) and self._layout.is_granted(target)
+            if not self._add_link(name, target) and self._layout.is_granted(target) and not self._cover(name, target)
         ]
 
     def _remove_old_links(self) -> None:
-        """Remove the links that only the last start needed, and record today's."""
+        """Remove the links that only the last start needed, and record today's. A running sandbox keeps its own."""
         path = f"{self.folder}/{_LINK_LIST}"
         fields = paths.read_text(path).split("\0")
         old_links = dict(zip(fields[::2], fields[1::2], strict=False))
         if old_links == self._links:
             return
-        for name, target in old_links.items() - self._links.items():
+        links = self._links
+        if folder_use.is_held(self.folder):
+            links = old_links | links
+        for name, target in old_links.items() - links.items():
             try:
                 with libc.closing_fd(self._open_parent(name, create=False)) as parent:
                     if os.readlink(os.path.basename(name), dir_fd=parent) == target:
@@ -119,7 +125,7 @@ class LastingHome:
             os.unlink(path)
         except OSError:
             pass  # this is the first start
-        _create_file(path, "".join(f"{name}\0{target}\0" for name, target in self._links.items()))
+        _create_file(path, "".join(f"{name}\0{target}\0" for name, target in links.items()))
 
     def _remove_empty_parents(self, name: str) -> None:
         """Remove the folders that held only this link, since a new link may need their place. Raises OSError."""
@@ -135,6 +141,22 @@ class LastingHome:
                     os.symlink(target, os.path.basename(name), dir_fd=parent)
                 except FileExistsError:
                     return os.readlink(os.path.basename(name), dir_fd=parent) == target
+        except OSError:
+            return False
+        return True
+
+    def _cover(self, name: str, target: str) -> bool:
+        """Mount an added path over the home's own file or folder. Return whether that has worked."""
+        if any(path.startswith(f"{target}/") for path in self._layout.entries):
+            return False  # the switch would not protect a replaced file again at this second place
+        try:
+            with (
+                libc.closing_fd(self._open_parent(name, create=False)) as parent,
+                libc.closing_fd(mounts.open_exactly(os.path.basename(name), parent)) as place,
+                libc.closing_fd(mounts.open_exactly(target)) as source,
+                libc.closing_fd(mounts.clone(source, 0)) as mount,
+            ):
+                mounts.attach(mount, place)
         except OSError:
             return False
         return True

@@ -12,10 +12,10 @@ from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
 from appswitch.linux.isolation.mounts import NO_DEVICES, NO_SETUID, READ_ONLY
 from appswitch.model.sandbox import git_config
-from appswitch.model.sandbox.layout import DEVICES, FILTERED, FIXED, HIDDEN, PRIVATE, READ, WRITE
+from appswitch.model.sandbox.layout import DEVICES, FILTERED, FIXED, HIDDEN, HOME, PRIVATE, READ, WRITE
 from appswitch.model.sandbox.request import SandboxError
 
-_ATTRIBUTES = {READ: READ_ONLY | NO_SETUID | NO_DEVICES, WRITE: NO_SETUID, FIXED: NO_SETUID}
+_ATTRIBUTES = {READ: READ_ONLY | NO_SETUID | NO_DEVICES, WRITE: NO_SETUID, FIXED: NO_SETUID, HOME: NO_SETUID}
 _DEVICE_LINKS = {
     "/dev/fd": "/proc/self/fd",
     "/dev/stdin": "/proc/self/fd/0",
@@ -116,12 +116,6 @@ class NewRoot:
                     continue
                 with libc.closing_fd(file):
                     os.write(file, os.fsencode(text))
-
-    def private_folder(self, path: str) -> int:
-        """Return the descriptor of a private folder. It stays open until `enter`."""
-        folder = self._folders[path]
-        assert folder is not None
-        return folder
 
     def enter(self) -> None:
         """Make it the root of this mount namespace. Only the private folders and the writable mounts stay writable."""

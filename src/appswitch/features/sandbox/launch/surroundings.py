@@ -1,8 +1,11 @@
-"""Deals with the folders around a project. In a sandbox they only hold mounts, so what is written there is lost."""
+"""Deals with the folders around a project. In a sandbox they only hold mounts, so a write there must fail."""
 
 import os
 
 from appswitch.model.sandbox.layout import HIDDEN, PRIVATE, SandboxLayout, contains
+
+#: These folders of the home belong to no single tool.
+_SHARED_FOLDERS = ("/.cache", "/.config", "/.local")
 
 
 def repository_top(folder: str, home: str) -> str:
@@ -44,15 +47,15 @@ def refuse_writes(layout: SandboxLayout, folder: str, kept: list[str]) -> None:
 
 
 def close_real_home(layout: SandboxLayout, home: str, project: str) -> None:
-    """Make the real home read-only, for a sandbox that has a lasting one.
+    """Make the real home read-only, for a sandbox that does not throw its home away.
 
     A tool's own folder in it, such as ~/.volta, stays writable, because tools keep locks beside their installations.
     """
     if layout.entries.get(home) != PRIVATE:
         return
     for path, access in list(layout.entries.items()):
-        if access != HIDDEN and path.startswith(f"{home}/."):
+        if access != HIDDEN and path.startswith(f"{home}/.") and not layout.is_granted(path):
             folder = f"{home}/{path[len(home) + 1 :].partition('/')[0]}"
-            if folder not in layout.entries and not contains(folder, project):
+            if folder not in layout.entries and not contains(folder, project) and not folder.endswith(_SHARED_FOLDERS):
                 layout.make_private(folder)
     layout.hide(home)

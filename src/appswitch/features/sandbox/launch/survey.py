@@ -8,13 +8,14 @@ import appswitch
 from appswitch.features.sandbox.launch import lasting_home, paths, surroundings
 from appswitch.features.sandbox.launch.lasting_home import LastingHome
 from appswitch.features.sandbox.launch.own_files import OwnFiles
+from appswitch.features.sandbox.launch.project_homes import ProjectHomes
 from appswitch.features.sandbox.launch.repositories import Repositories
 from appswitch.features.sandbox.launch.tools import Tools
 from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
+from appswitch.model.sandbox.home import XDG_FOLDERS
 from appswitch.model.sandbox.layout import HIDDEN, READ, WRITE, SandboxLayout
-from appswitch.model.sandbox.reports import DiscardRules
-from appswitch.model.sandbox.request import SandboxError, SandboxRequest
+from appswitch.model.sandbox.request import NO_HOME, SandboxError, SandboxRequest
 
 #: The home folder of a user who has none.
 _SPARE_HOME = "/home/sandbox"
@@ -24,7 +25,7 @@ class Survey:
     """The layout of one sandbox. Raises SandboxError.
 
     `environment` is the user's, `program` the file to execute or "", and `run_dir` the directory of the switch.
-    `folder` is the real path from which `run` will start, if that is not the current folder.
+    `folder` is the real path from which `run` will start, if this survey is only a preview. It then creates no home.
     """
 
     def __init__(
@@ -42,6 +43,15 @@ class Survey:
         layouts.check_working_folder(self.working_folder, _real_homes(self.home, self.working_folder), self._temporary)
 
         home_folder = self._add_requested(request)
+        if request.home is None and not folder:
+            home_folder = self._add_project_home()
+        self.layout.home = home_folder
+        #: The variables that name private folders. A lasting home takes the place of those that are not passed.
+        self._private_names = [
+            name
+            for name in variables.PRIVATE_FOLDERS
+            if not home_folder or name not in XDG_FOLDERS or name in request.pass_env
+        ]
         writable = [path for path, access in self.layout.entries.items() if access == WRITE and path != home_folder]
         for path in layouts.SYSTEM_FOLDERS:
             paths.offer(self.layout, path)
@@ -66,11 +76,10 @@ class Survey:
             paths.protect(self.layout, os.path.expanduser(path))
 
         # These steps come last, because nothing is added to a hidden folder.
-        self._surroundings = surroundings.outermost(self.layout, self.working_folder)
-        closed = self._surroundings if request.profile else ""
+        closed = surroundings.outermost(self.layout, self.working_folder)
         for folder in filter(None, (*repositories.main_checkouts, closed)):
-            surroundings.refuse_writes(self.layout, folder, self._named_folders(*variables.PRIVATE_FOLDERS))
-        if request.profile and home_folder:
+            surroundings.refuse_writes(self.layout, folder, self._named_folders(*self._private_names))
+        if request.home != NO_HOME:
             surroundings.close_real_home(self.layout, self.real_home, self.working_folder)
         self.lasting_home: LastingHome | None = None
         if home_folder:
@@ -79,20 +88,14 @@ class Survey:
         #: The variables that the sandbox sets, unless the user passes others of these names.
         self.variables = repositories.variables | repositories.add_guards()
 
-    def discard_rules(self) -> DiscardRules:
-        """Return the rules for the report of the files that disappear with the sandbox."""
-        temporary = [*self._temporary, *self._named_folders("TMPDIR", "XDG_CACHE_HOME")]
-        suggests_home = self.lasting_home is None and not self._request.is_of_application
-        return DiscardRules(self.layout, self.real_home, temporary, self._surroundings, suggests_home=suggests_home)
-
     def _add_requested(self, request: SandboxRequest) -> str:
-        """Add the working folder, and the paths that options name. Return that of the lasting home, or ""."""
+        """Add the working folder, and the paths that options name. Return that of --home, or ""."""
         self.layout.grant(self.working_folder, WRITE)
         options = (
             ("--write", WRITE, request.write),
             ("--read", READ, request.read),
             ("--hide", HIDDEN, request.hide),
-            ("--home", WRITE, self._given_home()),
+            ("--home", WRITE, [] if request.home in (None, NO_HOME) else [str(request.home)]),
         )
         chosen: dict[str, str] = {}
         resolved = []
@@ -114,16 +117,42 @@ class Survey:
             for link in links:
                 self.layout.protect(link)
         if home := next((real for real, option in chosen.items() if option == "--home"), ""):
-            lasting_home.check(home, self._top, _real_homes(self.home, home), self._temporary, self._own_files)
+            self._check_home(home)
             lasting_home.create(home)
         return home
 
-    def _given_home(self) -> list[str]:
-        """Return the lasting home in a list, if --home or the profile asks for one."""
-        if self._request.home:
-            return [self._request.home]
+    def _add_project_home(self) -> str:
+        """Add the project's own home, and return its path.
+
+        Return "" if the sandbox has the real home instead: as the user has added it, or read-only because that user,
+        like nobody, cannot write it outside either.
+        """
         profile = self._request.profile
-        return [f"{self._own_files.homes[0]}/{profile.home_name}"] if profile and profile.home_name else []
+        if profile is None and self.layout.is_granted(self.real_home) and self.layout.is_visible(self.real_home):
+            return ""
+        names = (profile.name, profile.old_home_name) if profile else ()
+        failures = []
+        for folder in self._own_files.homes:
+            homes = ProjectHomes(folder)
+            try:
+                record = homes.find(self.working_folder, *names)
+                self._check_home(home := homes.path_of(record))
+                homes.save(record)
+            except OSError as error:
+                failures.append(f"{folder} ({error.strerror})")
+                continue
+            lasting_home.create(home)
+            self.layout.grant(home, WRITE)
+            return home
+        if os.access(self.real_home, os.W_OK):
+            raise SandboxError(
+                f"the sandbox's home cannot be created in {failures[0]}: fix that folder, name another with --home, or "
+                "give --home none"
+            )
+        return ""
+
+    def _check_home(self, home: str) -> None:
+        lasting_home.check(home, self._top, _real_homes(self.home, home), self._temporary, self._own_files)
 
     def _add_links_of_working_folder(self) -> None:
         """Make $PWD exist, if the user has entered the project through a symbolic link."""
@@ -154,7 +183,7 @@ class Survey:
     def _add_private_folders(self) -> None:
         for path in (self.home, *self._temporary):
             self._add_private(path)
-        for name in variables.PRIVATE_FOLDERS:
+        for name in self._private_names:
             path = self._environment.get(name, "")
             if _can_be_private(path) and self.layout.access(os.path.realpath(path)) is None:
                 self._add_private(path)

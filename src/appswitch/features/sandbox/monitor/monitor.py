@@ -13,14 +13,12 @@ import struct
 import time
 
 from appswitch.features.sandbox.monitor import home_lock
-from appswitch.features.sandbox.monitor.discarded_files import DiscardedFiles
 from appswitch.features.sandbox.monitor.leftovers import Leftovers
 from appswitch.features.sandbox.monitor.processes import SandboxProcesses
 from appswitch.features.sandbox.monitor.terminal import Terminal
-from appswitch.linux import libc
+from appswitch.linux import folder_use, libc
 from appswitch.linux.isolation import apparmor_label, landlock
 from appswitch.linux.process import companion
-from appswitch.model.sandbox.reports import DiscardRules
 from appswitch.model.sandbox.request import AUTO, STOP, SandboxError
 from appswitch.text import diagnostics
 
@@ -33,13 +31,12 @@ _USER_NAMESPACE = "/proc/self/ns/user"
 class Monitor:
     """The monitor of one sandbox. `leftovers` is the value of that option, and `home` the lasting home or ""."""
 
-    def __init__(self, leftovers: str, home: str, rules: DiscardRules) -> None:
+    def __init__(self, leftovers: str, home: str) -> None:
         self._leftovers = leftovers
         self._home = home
-        self._rules = rules
         self._terminal = Terminal()
         self._signals_are_scoped = False
-        self._fds_format = f"{1 + len(rules.folders)}i"
+        self._fds_format = "i"
 
     def scope_signals(self) -> None:
         """Let this process and its future descendants signal only each other, if Landlock can. Raises OSError.
@@ -61,10 +58,10 @@ class Monitor:
             ) from None
         theirs.close()
 
-    def hand_over(self, folders: list[int]) -> None:
-        """Send the monitor the current user namespace, and the open folders that its rules name. Raises OSError."""
+    def hand_over(self) -> None:
+        """Send the monitor the current user namespace. Raises OSError."""
         with libc.closing_fd(os.open(_USER_NAMESPACE, os.O_RDONLY)) as namespace:
-            fds = struct.pack(self._fds_format, namespace, *folders)
+            fds = struct.pack(self._fds_format, namespace)
             self._channel.sendmsg([b"\0"], [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, fds)])
         self._channel.close()
 
@@ -76,20 +73,22 @@ class Monitor:
         _, received, _, _ = channel.recvmsg(1, _socket.CMSG_SPACE(struct.calcsize(self._fds_format)))
         if not received:
             return  # the start has failed
-        namespace, *folders = struct.unpack(self._fds_format, received[0][2])
+        [namespace] = struct.unpack(self._fds_format, received[0][2])
         assert not os.path.samestat(os.fstat(namespace), os.stat(_USER_NAMESPACE))
+        if self._home:
+            folder_use.hold(self._home)
         poll = select.poll()
         poll.register(program_pidfd, select.POLLIN)
         poll.poll()
         # Nothing is printed earlier, because the program could have made standard error block.
-        if messages := self._clean_up(namespace, folders):
+        if messages := self._clean_up(namespace):
             os.write(_STDERR, b"".join(map(diagnostics.line, messages)))
 
-    def _clean_up(self, namespace: int, folders: list[int]) -> list[str]:
+    def _clean_up(self, namespace: int) -> list[str]:
         """Run all steps, again if descriptors have run out, and return the messages for the user."""
         while True:
             try:
-                return self._end_leftovers(namespace) + self._report_discarded(folders)
+                return self._end_leftovers(namespace)
             except OSError as error:
                 if error.errno not in (errno.EMFILE, errno.ENFILE):
                     raise
@@ -102,9 +101,3 @@ class Monitor:
                 home_lock.hold(self._home)
             return leftovers.stop_all(signals_are_scoped=self._signals_are_scoped)
         return leftovers.stop_readers() if self._leftovers == AUTO else []
-
-    def _report_discarded(self, folders: list[int]) -> list[str]:
-        files = DiscardedFiles(self._rules)
-        for path, folder in zip(self._rules.folders, folders, strict=True):
-            files.search(path, folder)
-        return [diagnostics.warning(self._rules.describe(files.found))] if files.found else []
