@@ -143,7 +143,10 @@ void leave_own_profile(void);
 bool start_builder(struct launch *launch, char **argv, const char *path);
 void stop_builder(const struct launch *launch);
 void begin_sandbox(struct launch *launch);
-void finish_sandbox(const struct launch *launch);
+void finish_sandbox(const struct launch *launch, char **command);
+
+/* job.c */
+void start_job(char **command);
 
 /* signals.c */
 void ignore_write_signals(void);
@@ -152,6 +155,7 @@ char *ignored_signals_option(void);
 
 /* program.c */
 bool find_program(const char *name, char path[PATH_MAX]);
+const char *base_name(const char *path);
 bool may_need_privileges(const char *path);
 _Noreturn void exec_program(char *path, char **command);
 _Noreturn void exec_python(char **argv);

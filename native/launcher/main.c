@@ -67,7 +67,7 @@ static void run(char **argv)
     confine(&launch);
     attach(&launch);
     if (is_sandbox)
-        finish_sandbox(&launch);
+        finish_sandbox(&launch, command);
     exec_program(path, command);
 }
 

@@ -23,7 +23,7 @@ bool find_program(const char *name, char path[PATH_MAX])
     return false;
 }
 
-static const char *base_name(const char *path) { return strrchr(path, '/') ? strrchr(path, '/') + 1 : path; }
+const char *base_name(const char *path) { return strrchr(path, '/') ? strrchr(path, '/') + 1 : path; }
 
 /* Return whether launch/privileged_programs.py may have a warning for this program. */
 bool may_need_privileges(const char *path)

@@ -12,6 +12,8 @@
 #include <sys/wait.h>
 
 enum { CALL_PIDFD_OPEN = 434, LANDLOCK_WITH_SIGNALS = 6, LANDLOCK_SCOPE_SIGNAL = 1 << 1 };
+/* With this extra argument, the filter passes a call to Landlock (linux/isolation/landlock.py). */
+static const long OWN_LAYER = 0x41534C4C;
 
 _Noreturn static void cannot_build(void)
 {
@@ -54,12 +56,13 @@ static bool blocks_sigchld(void)
     return sigprocmask(SIG_BLOCK, NULL, &blocked) || sigismember(&blocked, SIGCHLD);
 }
 
-/* Python warns on a kernel that cannot confine signals, so the start is left to it there. */
+/* On a kernel that cannot confine signals, the sandbox may need a session of its own, so the start is left to Python.
+ */
 bool start_builder(struct launch *launch, char **argv, const char *path)
 {
     int channel[2], pidfd;
-    if (landlock_version() < LANDLOCK_WITH_SIGNALS || blocks_sigchld() || !children_share_pid_namespace() ||
-        (launch->fds[LAYOUT] = memfd_create("appswitch-sandbox", MFD_CLOEXEC)) < 0 ||
+    if (getenv("APPSWITCH_SHARE_PROCESSES") || landlock_version() < LANDLOCK_WITH_SIGNALS || blocks_sigchld() ||
+        !children_share_pid_namespace() || (launch->fds[LAYOUT] = memfd_create("appswitch-sandbox", MFD_CLOEXEC)) < 0 ||
         (launch->fds[INOTIFY] = inotify_init1(IN_NONBLOCK | IN_CLOEXEC)) < 0 ||
         (pidfd = (int)syscall(CALL_PIDFD_OPEN, getpid(), 0L)) < 0 ||
         socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, channel) || (launch->builder.pid = fork()) < 0)
@@ -95,8 +98,8 @@ static bool close_folders(void)
 static bool confine_signals(void)
 {
     uint64_t handled[3] = {0, 0, LANDLOCK_SCOPE_SIGNAL};
-    int ruleset = (int)syscall(LANDLOCK_CREATE_RULESET, handled, sizeof handled, 0L);
-    return ruleset >= 0 && !syscall(LANDLOCK_RESTRICT_SELF, ruleset, 0L) && !close(ruleset);
+    int ruleset = (int)syscall(LANDLOCK_CREATE_RULESET, handled, sizeof handled, 0L, OWN_LAYER);
+    return ruleset >= 0 && !syscall(LANDLOCK_RESTRICT_SELF, ruleset, 0L, OWN_LAYER) && !close(ruleset);
 }
 
 /* Take the steps that only this process can take, and let the builder mount. Call this in the program's namespaces. */
@@ -104,7 +107,7 @@ void begin_sandbox(struct launch *launch)
 {
     if (!(launch->builder.folder = getcwd(NULL, 0)))
         fail(FAILED, "the current folder cannot be used (%s): change to an existing one", strerror(errno));
-    if (!close_folders() || unshare(CLONE_NEWIPC) || prctl(PR_SET_NO_NEW_PRIVS, 1L, 0L, 0L, 0L) || !confine_signals() ||
+    if (!close_folders() || unshare(CLONE_NEWIPC) || prctl(PR_SET_NO_NEW_PRIVS, 1L, 0L, 0L, 0L) ||
         write(launch->builder.channel, "", 1) != 1)
         cannot_build();
 }
@@ -126,8 +129,9 @@ static char **read_environment(int channel)
     return NULL;
 }
 
-/* Wait for the new root, enter the working folder in it, and take the program's environment. */
-void finish_sandbox(const struct launch *launch)
+/* Wait for the new root, enter the working folder in it, and take the program's environment. Returns in the process
+ * that is to become the command. */
+void finish_sandbox(const struct launch *launch, char **command)
 {
     int status = 0;
     char **variables = read_environment(launch->builder.channel);
@@ -140,4 +144,7 @@ void finish_sandbox(const struct launch *launch)
     if (setns(launch->namespaces.mounts, CLONE_NEWNS) || chdir(launch->builder.folder))
         cannot_build();
     environ = variables;
+    start_job(command);
+    if (!confine_signals())
+        cannot_build();
 }

@@ -45,6 +45,7 @@ PACKAGES = {
     "ping": "iputils-ping",
     "tc": "iproute2",
     "ps": "procps",
+    "top": "procps",
     "pgrep": "procps",
     "pkill": "procps",
     "sysctl": "procps",

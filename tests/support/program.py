@@ -69,6 +69,14 @@ class Program:
     def pid(self) -> int:
         return self.process.pid
 
+    def pid_in_sandbox(self) -> int:
+        """Return the pid of a sandbox's command, as seen from outside. It is the first child of the init."""
+        pid = self.pid
+        for _ in range(2):
+            children = Path(f"/proc/{pid}/task/{pid}/children")
+            pid = int(wait_until(children.read_text, lambda: f"the command of {self}").split()[0])
+        return pid
+
     @property
     def stdin(self) -> IO[bytes]:
         """The writing end of its standard input, when started with stdin=subprocess.PIPE."""

@@ -15,6 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.installation import interpreter
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
+from appswitch.model.sandbox.request import SHARE_VARIABLE
 from appswitch.text import diagnostics
 lazy from appswitch.cli.parsing import catalog, help, hints
 lazy from appswitch.switch.settings.spec import SETTINGS
@@ -70,6 +71,7 @@ _IN_SANDBOX = ("allow", "app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
 _OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE, interpreter.DEBUG_VARIABLE}
+_OTHER_VARIABLES |= {SHARE_VARIABLE}
 _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "HOST", "NEEDS", "URL")}
 
 

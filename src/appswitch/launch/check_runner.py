@@ -18,7 +18,7 @@ from functools import partial
 from appswitch.launch.confine import LaunchError
 from appswitch.linux import libc
 from appswitch.linux.isolation import program_cgroup
-from appswitch.linux.process import companion, pidfd, procfs, subreaper
+from appswitch.linux.process import companion, pidfd, procfs, sandbox_parents, subreaper
 from appswitch.linux.sockets.view import View, view
 from appswitch.model.options.health import SOCKET_VARIABLE
 
@@ -150,6 +150,8 @@ def _find_program_process() -> int:
     for pid in procfs.processes():
         with suppress(OSError):
             if _program_key(pid) == own_key and os.getsid(pid) != os.getsid(0):
+                if procfs.process_name(pid) in (sandbox_parents.OUTER, sandbox_parents.INIT):
+                    continue  # these wait for the runner
                 fd = os.pidfd_open(pid)
                 if not _poll_readable([fd], 0):
                     return fd

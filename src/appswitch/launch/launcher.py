@@ -21,7 +21,7 @@ _MAX_LINE = 255
 #: The launcher's sources, which exist only in a checkout.
 SOURCES = Path(__file__).parents[3] / "native/launcher"
 #: Increment the number when the launcher's requests or their replies change.
-_BUILD_ID_PREFIX = f"{__version__}/6/"
+_BUILD_ID_PREFIX = f"{__version__}/7/"
 #: Unlike pip's script, this does not import `re`, which would delay the start of a sandbox by a fifth.
 _SCRIPT_BODY = """import sys
 

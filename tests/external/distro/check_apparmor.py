@@ -105,7 +105,7 @@ def test_a_program_signals_its_confined_child(machine: Machine, user: str, optio
 @pytest.mark.parametrize("options", ["--sandbox --leftovers stop", "--profile confined"])
 @pytest.mark.parametrize("user", [DEB_USER, PIPX_USER])
 def test_a_sandbox_ends_its_confined_leftovers(machine: Machine, user: str, options: str) -> None:
-    """These options set no_new_privs, and start the monitor, before `run` leaves AppSwitch's profile."""
+    """The first starts by the launcher, and the second by Python. Both must leave AppSwitch's profile."""
     profile = ".config/appswitch/profiles/confined.toml"
     machine.write(profile, "sandbox = true\n", user=user)
     try:
@@ -133,9 +133,9 @@ def test_a_denied_signal_is_reported(machine: Machine) -> None:
 
 
 @pytest.mark.usefixtures("deaf_programs")
-def test_a_sandbox_reports_a_leftover_that_refuses_signals(machine: Machine) -> None:
+def test_a_sandbox_ends_a_leftover_that_refuses_signals(machine: Machine) -> None:
     run = f"appswitch run --sandbox --leftovers stop -- bash {FOLDER}/leave-confined.sh deaf-sleep"
-    assert "SIGKILL has not ended deaf-sleep" in machine(f"mkdir -p confined; cd confined; {run}", user=DEB_USER)
+    machine(f"mkdir -p confined; cd confined; {run}; ! pidof deaf-sleep", user=DEB_USER)
 
 
 @pytest.mark.parametrize("options", ["", "--appswitch"])

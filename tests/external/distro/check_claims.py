@@ -335,10 +335,10 @@ def test_only_a_sandbox_closes_files_processes_and_devices(ann: User) -> None:
         "'API_TOKEN' in os.environ": (True, False),
         "connect_unix('../agent')": ("done", "ENOENT"),
         "connect_unix(os.environ['XDG_RUNTIME_DIR'] + '/appswitch/control.sock')": ("done", "ENOENT"),
-        f"os.kill({pid}, 0)": ("done", "EPERM"),
-        f"os.setpriority(os.PRIO_PROCESS, {pid}, 1)": ("done", "EPERM"),
+        f"os.kill({pid}, 0)": ("done", "ESRCH"),
+        f"os.setpriority(os.PRIO_PROCESS, {pid}, 1)": ("done", "ESRCH"),
         "os.stat('/dev/fuse')": ("done", "ENOENT"),
-        f"write('/proc/{pid}/oom_score_adj', '500')": ("done", "done"),  # the manual lists this as open
+        f"write('/proc/{pid}/oom_score_adj', '500')": ("done", "ENOENT"),
     }
     ann.compare(f"API_TOKEN=secret {RUN} --egress-allow none", f"API_TOKEN=secret {SANDBOX}", outcomes)
 
@@ -383,18 +383,18 @@ def test_a_sandbox_cannot_read_the_memory_or_environment_of_others(ann: User) ->
     pid = ann.start(command_for(NATIVE, without_yama, "pause('memory')"))
     ann.wait("test -e memory.reached")
     outcomes = {
-        f"open('/proc/{pid}/cmdline')": ("done", "done"),
-        f"open('/proc/{pid}/environ')": ("done", "EACCES"),
-        f"open('/proc/{pid}/mem')": ("done", "EACCES"),
-        f"os.stat('/proc/{pid}/root/home')": ("done", "EACCES"),
+        f"open('/proc/{pid}/cmdline')": ("done", "ENOENT"),
+        f"open('/proc/{pid}/environ')": ("done", "ENOENT"),
+        f"open('/proc/{pid}/mem')": ("done", "ENOENT"),
+        f"os.stat('/proc/{pid}/root/home')": ("done", "ENOENT"),
     }
     ann.compare(NATIVE, SANDBOX, outcomes)
 
 
-def test_only_leftovers_stop_ends_a_process_that_has_detached(ann: User) -> None:
+def test_a_process_that_has_detached_ends_unless_it_is_kept(ann: User) -> None:
     leave = f"python3 -S {FOLDER}/leave_behind.py"
-    ann(f"{SANDBOX} --leftovers auto {leave} spared; {SANDBOX} --leftovers stop {leave} daemon nested")
-    ann("flock --timeout 10 daemon true; flock --timeout 10 nested true; ! flock --nonblock spared true")
+    ann(f"{SANDBOX} --leftovers keep {leave} spared; {SANDBOX} {leave} daemon nested")
+    ann("flock --nonblock daemon true; flock --nonblock nested true; ! flock --nonblock spared true")
 
 
 # Noisy and hostile programs

@@ -117,6 +117,18 @@ def test_no_request_from_inside_widens_or_stops(own_host, folder_on, python):
     assert shop.ps()["web"]["pid"] == pid
 
 
+def test_a_parts_processes_get_their_time_to_stop_but_those_of_a_command_end_with_it(own_host, folder_on):
+    shop = folder_on(own_host, "shop4", '[job]\nrun = "sh outer.sh"\nready = "start"')
+    shop.write("outer.sh", "sh inner.sh; true")
+    shop.write("inner.sh", "trap 'sleep 1.5; echo $$ >> finished; exit' TERM; touch started; sleep 600 & wait")
+    confine(shop)
+    wait_until((shop.path / "started").exists, lambda: "the part's start")
+    assert inside(shop, "flock lock sleep 600 & cat /proc/[0-9]*/cmdline | grep -c 'inne[r]'", status=1) == "0\n"
+    inside(shop, "flock --nonblock lock true")
+    assert "SIGKILL" not in shop.app("down").stderr
+    assert (shop.path / "finished").read_text() == "3\n"
+
+
 def test_only_up_prints_the_warnings_about_git(own_host, folder_on):
     shop = folder_on(own_host, "shop3", '[web]\nrun = "SERVE 8000"')
     shop.write(".git", "gitdir: /missing")

@@ -64,7 +64,7 @@ def test_each_disposition_stays_and_no_variable_is_added(switch: Switch, options
 
 @pytest.mark.slow
 @one_mode
-@pytest.mark.parametrize("options", ["--sandbox", "--sandbox --leftovers stop", "--generator ptrace"])
+@pytest.mark.parametrize("options", ["--sandbox", "--sandbox --leftovers keep", "--generator ptrace"])
 def test_options_keep_the_signals(switch: Switch, options: str) -> None:
     (folder := switch.work / "project").mkdir()
     switch.mode.program_owner.give(folder)

@@ -21,7 +21,7 @@ class TracedFork:
     def __init__(self, switch: Switch, executable: Path, *commands: str, **run: Any) -> None:
         self._switch = switch
         self.program = switch.run([executable], stdin=subprocess.PIPE, **run)
-        self.parent = self.program.pid
+        self.parent = self.program.pid_in_sandbox() if "--sandbox" in run.get("options", ()) else self.program.pid
         self.program.wait_output("ready")
         if "always" not in run.get("options", ()):
             wait_until(lambda: f"process {self.parent} of program" in switch.cli("logs"), switch.describe)

@@ -108,7 +108,7 @@ def test_a_caller_in_a_sandbox_is_traced(appswitch_command: Callable[[Person], P
         switch.mode.program_owner.give(project)
         program = start(switch, shutil.copy(handling, project), "plain", "caller", options=["--sandbox"], cwd=project)
         send_line(program)
-        await_verdict(switch, program.pid)
+        await_verdict(switch, program.pid_in_sandbox())
         assert program.wait_output(r"call gives (.*)\n")[1] == "0, and blocks only SIGUSR1"
 
 

@@ -7,6 +7,7 @@ import pytest
 from support import modes, needs
 from support.switch import Switch
 from system.sandbox.laptop import WAYS, Laptop
+from system.sandbox.shell import Shell
 
 
 @pytest.fixture(scope="module")
@@ -20,6 +21,12 @@ def own_switch(appswitch_command):
 @pytest.fixture
 def laptop(own_switch, python):
     with contextlib.closing(Laptop(own_switch, python)) as made:
+        yield made
+
+
+@pytest.fixture
+def shell(laptop):
+    with contextlib.closing(Shell(laptop)) as made:
         yield made
 
 

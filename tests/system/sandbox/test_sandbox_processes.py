@@ -1,5 +1,7 @@
 """A sandbox leaves the user's other processes and terminal alone, and is itself an ordinary job."""
 
+import re
+import shlex
 import shutil
 from pathlib import Path
 
@@ -35,9 +37,12 @@ def test_it_changes_its_own_processes_and_no_others(laptop, way):
     try:
         assert outcomes(laptop.actor(sandbox=False, way=way), other.pid) == {None}
         actor = laptop.actor(way=way)
-        assert outcomes(actor, other.pid) == {"EPERM"}
-        assert actor.errno("resource.prlimit(pid, resource.RLIMIT_CORE)") is None, "it only reads"
-        assert outcomes(actor, laptop.actor().pid) == {"EPERM"}, "another sandbox"
+        assert outcomes(actor, other.pid) == {"ESRCH"}
+        sharing = laptop.actor("--share-processes", way=way)
+        assert outcomes(sharing, other.pid) == {"EPERM"}
+        assert sharing.errno("resource.prlimit(pid, resource.RLIMIT_CORE)") is None, "it only reads"
+        assert {sharing.errno(f"read('/proc/{other.pid}/{name}')") for name in ("environ", "root/etc")} == {"EACCES"}
+        assert outcomes(sharing, actor.pid) == {"EPERM"}, "another sandbox"
     finally:
         other.stop()
     assert outcomes(actor, "subprocess.Popen(['sleep', '600']).pid") == {None}
@@ -86,8 +91,42 @@ def test_resizing_job_control_and_the_exit_code_are_native(laptop, python, way):
     assert job.output().splitlines() == ["ready", "30 99", "SIGTSTP", "interrupted", "7"], str(job)
 
 
-def test_a_kernel_without_the_signal_scope_is_named(laptop):
-    without = {"APPSWITCH_WITHOUT": "landlock"}
-    done = laptop.run(f"kill -0 {laptop.actor().pid}", "--egress", "allow", env=without)
+def test_other_processes_do_not_exist_and_its_init_reveals_nothing(laptop, way):
+    other = laptop.switch.start(["sh", "-c", "sleep 600; : --password=made-up"], "other", ORDINARY)
+    try:
+        search = "shell('grep -las password=made-[u]p /proc/[0-9]*/cmdline; true')[1]"
+        assert f"/proc/{other.pid}/" in laptop.actor(sandbox=False, way=way)(search)
+        actor = laptop.actor(way=way)
+        assert actor(search) == ""
+    finally:
+        other.stop()
+    assert actor("sorted(filter(str.isdigit, os.listdir('/proc')))") == ["1", "2"]
+    assert {actor.errno(f"read('/proc/1/{name}')") for name in ("environ", "mem")} == {"EACCES"}
+
+
+def test_a_signal_to_its_group_stays_inside_on_any_kernel(laptop):
+    def receivers(*prefix):
+        command = shlex.join([*prefix, "sh", "-c", "trap 'echo inside' USR1; kill -USR1 0"])
+        return laptop.native(f"trap 'echo outside' USR1; {command}").split()
+
+    run = laptop.switch.command_line([], options=["--sandbox", "--egress", "allow"])
+    assert receivers() == ["inside", "outside"]
+    assert receivers(*run) == receivers("env", "APPSWITCH_WITHOUT=landlock", *run) == ["inside"]
+
+
+def test_only_a_sandbox_that_shares_processes_needs_the_signal_scope(laptop):
+    keywords = {"env": {"APPSWITCH_WITHOUT": "landlock"}}
+    script = f"kill -0 {laptop.actor().pid}"
+    assert "No such process" in laptop.run(script, "--egress", "allow", status=1, **keywords).stderr
+    done = laptop.run(script, "--egress", "allow", "--share-processes", **keywords)
     assert "can still send signals to your other processes" in done.stderr
-    assert laptop.run("true").stderr == ""
+
+
+def test_without_its_own_proc_a_sandbox_starts_only_by_consent(laptop):
+    script = (SOURCES / "with_covered_proc.sh").read_text()
+    words = ["unshare", "--map-current-user", "--keep-caps", "--mount", "sh", "-c", script, "sh"]
+    command = [*words, laptop.switch.command_line([])[0]]
+    program = laptop.switch.start(command, "covered", ORDINARY, laptop.env, cwd=laptop.project)
+    assert (program.wait(), program.output()) == (0, "by the option\nby the variable\n"), program
+    assert len(re.findall("cannot mount its own /proc .* --share-processes", program.errors())) == 2, program
+    assert "leave one out" in laptop.refusal("--share-processes", "--leftovers", "stop")

@@ -157,7 +157,8 @@ def test_the_switch_validates_its_requests(switch: Switch, appswitch_command) ->
         assert not wire.decode(reply(**changes))["ok"], changes
 
     # The launcher would ignore these, so it must leave them to Python.
-    for option in ("--generator=ptrace", "--allow-renames", "--sandbox\0--leftovers=stop", "--sandbox\0--workdir=."):
+    sandboxes = [f"--sandbox\0{option}" for option in ("--leftovers=keep", "--share-processes", "--workdir=.")]
+    for option in ("--generator=ptrace", "--allow-renames", *sandboxes):
         assert b'"the launcher ' in reply(arguments=f"{option}\0true\0"), option
     assert b"proxy variables" in reply(
         op="launch-check", arguments="--egress-allow=a.test\0true\0", has_proxy_variables=True

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import subprocess
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
@@ -59,18 +58,3 @@ def test_a_runner_restarts_a_part_afterwards(switch, python):
                 os.kill(pid, signal.SIGKILL)
             await_pause(runner)
         wait_until(lambda: shop.events("listening") == ["web"] * 2, lambda: f"the restart: {shop.ps()}")
-
-
-def test_a_monitor_finishes_its_work_afterwards(switch):
-    script = "sleep 600 & echo started; read line"
-    (project := switch.work / "project").mkdir()
-    options = ["--sandbox", "--leftovers=stop", "--allow-renames"]
-    program = switch.run(["sh", "-c", script], options=options, stdin=subprocess.PIPE, cwd=project)
-    wait_until(lambda: "started" in program.output(), program.errors)
-    [monitor] = processes_named(switch, "appswitch-mon")
-    wait_until(lambda: "poll" in Path(f"/proc/{monitor}/wchan").read_text(), lambda: "the monitor's set-up")
-    [leftover] = map(int, Path(f"/proc/{program.pid}/task/{program.pid}/children").read_text().split())
-    with without_descriptors(monitor, limit=1):
-        os.kill(program.pid, signal.SIGKILL)
-        await_pause(monitor)
-    wait_until(lambda: not procfs.read_text(f"/proc/{leftover}/cmdline"), program.errors)

@@ -48,7 +48,7 @@ def test_a_sandbox_gets_its_defaults_unless_the_profile_says_otherwise(path, tmp
     path.write_text("sandbox = true")
     values, applied = merged()
     assert (values.one("--name"), applied.old_home_name) == project_names("agent", str(path.parent))
-    assert values.one("--leftovers") == "stop"
+    assert values.one("--home") is None
     path.write_text('sandbox = true\nname = false\nhome = false\nleftovers = "Keep"')
     values, _ = merged()
     assert (values.one("--name"), values.one("--home"), values.one("--leftovers")) == (None, "none", "keep")

@@ -62,7 +62,8 @@ def _refused_calls() -> Iterator[Finding]:
         if calls := [name for name in needed if name in refused]:
             text = f"{consequence}, because this system refuses {', '.join(calls)}"
             yield Finding(NOTE, text, namespace_calls.advice(calls))
-    for option, limit in (("--hostname", "user.max_uts_namespaces"), ("--sandbox", "user.max_ipc_namespaces")):
+    for option, kind in (("--hostname", "uts"), ("--sandbox", "ipc"), ("--sandbox", "pid")):
+        limit = f"user.max_{kind}_namespaces"
         if namespace.sysctl(limit) == "0":
             yield Finding(NOTE, f"{option} does not work, because {limit} is 0", f"`sudo sysctl -w {limit}=10000`")
 

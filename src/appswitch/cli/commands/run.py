@@ -33,6 +33,7 @@ lazy from appswitch.cli.parsing.hints import missing_program_hint
 lazy from appswitch.cli.profiles import merging
 lazy from appswitch.features.forward.job import shown_command
 lazy from appswitch.features.kernel.launch import network_files, preparation
+lazy from appswitch.features.sandbox.job.start import SandboxJob
 lazy from appswitch.features.sandbox.launch.enter import Sandbox, open_descriptors
 lazy from appswitch.launch import allow_list_file, denial_reporter, hosts_writer, trace_writer
 lazy from appswitch.launch.check_runner import CheckRunner, ReportSocket
@@ -72,6 +73,8 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
     argv = values.args
     disable_features()
     user = _find_user(values.one("--user"))
+    if values.flag("--sandbox") and os.environ.get(sandbox_request.SHARE_VARIABLE) == "1":
+        values.put(sandbox_request.SHARE_OPTION, "")
     sandbox_request.check(values, user.uid if user else os.geteuid())
     try:
         path = _find_program(values)
@@ -105,14 +108,17 @@ def _run(values: Values, profile: AppliedProfile | None) -> int:
                 environment = _become_user(user, environment)
                 path = _find_program(values)  # search again, with the new user's permissions
             _check_readable(path, switch)
-            sandbox = None
+            sandbox = job = None
             if spec.sandbox:
-                sandbox = _plan_sandbox(SandboxRequest(values, profile), environment, path, switch)
+                wanted = SandboxRequest(values, profile)
+                sandbox = _plan_sandbox(wanted, environment, path, switch)
+                job = SandboxJob(
+                    wanted, argv, is_part=wanted.is_of_application and _MANAGED_TAG in (request.tags or ())
+                )
             if spec.generator != _KERNEL:
-                attach(partial(_confine, ptrace_filter, sandbox), sandbox.fds if sandbox else [])
-            if sandbox is not None:
-                for warning in sandbox.enter(allow_renames=spec.allow_renames):
-                    warn(warning)
+                attach(partial(confine.confine, ptrace_filter=ptrace_filter), sandbox.fds if sandbox else [])
+            if sandbox is not None and job is not None:
+                _enter_sandbox(sandbox, job, allow_renames=spec.allow_renames)
                 environment = sandbox.environment
                 path = sandbox.find_program(argv[0])
             if os.geteuid() != 0 and (advice := privileged_programs.advice_for_command(path, argv[1:], os.environ)):
@@ -211,6 +217,15 @@ def _plan_sandbox(
     return Sandbox(request, environment, program, switch.run_dir.path, open_descriptors())
 
 
+def _enter_sandbox(sandbox: Sandbox, job: SandboxJob, *, allow_renames: bool) -> None:
+    """Return in a new process inside the sandbox. This one stays as its ancestor. Raises SandboxError."""
+    for warning in sandbox.enter(shares_terminal=job.shares_terminal):
+        warn(warning)
+    job.start(sandbox.home)
+    for warning in sandbox.restrict(allow_renames=allow_renames):
+        warn(warning)
+
+
 def _health_runner(spec: ProgramSpec) -> CheckRunner | ReportSocket | None:
     """Return the program's own side of its health check, or None if the check has none."""
     if (command := run_arguments.health_command(spec)) is None and not run_arguments.reports_health(spec):
@@ -289,13 +304,6 @@ def _confine_and_attach(
     all_fds = [*handover.fds, *(fd for fds in further.values() for fd in fds)]
     peers = peer_names.find(registration["running_names"], os.environb.values())
     switch.request(AttachDescriptors(device=handover.device, fds=counts, peers=peers), all_fds)
-
-
-def _confine(ptrace_filter: bytes | None, sandbox: Sandbox | None, plan: NamespacePlan) -> confine.Handover:
-    """Confine this process for seccomp or ptrace. A sandbox's monitor starts just before, and so stays outside."""
-    if sandbox is not None:
-        sandbox.start_monitor(os.getpid(), allow_renames=plan.allow_renames)
-    return confine.confine(plan, ptrace_filter)
 
 
 def _confine_for_kernel(
@@ -452,9 +460,10 @@ after #; `none` is the empty list. To learn a list, use --egress-audit, then `ap
 --sandbox makes the current folder writable, and the system's folders and the tools on PATH read-only. The project
 has its own lasting home, temporary folders are empty, and no other file exists. Only harmless environment variables
 pass. The program reaches only the sites and programs that --egress-allow names. `appswitch inspect` shows all this.
+It sees only its own processes, which end with CMD. `run` stays as their parent, and behaves like CMD.
 
 --profile codex reads ~/.config/appswitch/profiles/codex.toml. The command line adds to its lists, and overrides its
-other options. With a profile, a sandbox gets --leftovers stop, and its own --name and --home in each project.
+other options. With a profile, a sandbox gets its own --name and --home in each project.
 
 --egress-proxy http://proxy.example:3128 has the switch open each allowed TCP connection through that proxy. The
 program connects to the sites themselves, and gets no proxy variables. What $no_proxy names is reached directly.

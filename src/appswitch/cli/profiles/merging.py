@@ -9,7 +9,7 @@ from appswitch.cli.parsing.options import RUN_DIR, SWITCH, Option, Values
 from appswitch.cli.profiles import files
 from appswitch.control.errors import SwitchError
 from appswitch.model.options import profile
-from appswitch.model.sandbox.request import NO_HOME, STOP, AppliedProfile
+from appswitch.model.sandbox.request import NO_HOME, AppliedProfile
 
 #: `run` itself opens the files of these options, so a relative path must not lead into the project.
 _OWN_FILES = ("--egress-proxy-password-file", "--trace", RUN_DIR.name)
@@ -37,9 +37,8 @@ def apply(name: str, values: Values, known: Sequence[Option]) -> AppliedProfile:
         which_switch.choose("run", values)
     if values.flag("--sandbox"):
         program_name, applied.old_home_name = profile.project_names(name, working_folder())
-        for option, default in (("--name", program_name), ("--leftovers", STOP)):
-            if option not in saved and not values.flag(option):
-                values.put(option, default)
+        if "--name" not in saved and not values.flag("--name"):
+            values.put("--name", program_name)
         if "--home" in saved and not values.flag("--home"):  # home = false
             values.put("--home", NO_HOME)
     return applied

@@ -113,11 +113,12 @@ class ProcessTree:
                 return True
             return False
         overdue = elapsed >= max(self._timeout / 2, self._timeout - _LAST_CHANCE)
-        targets = next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=overdue)
+        own, first = program_processes.without_sandbox_parents(tree, self.root_pid)
+        targets = next_targets(own, first, self._initial_keys, self._signalled, overdue=overdue)
         if signum != signal.SIGTERM:
             # A shell exits on SIGTERM, after which its child is signalled. It may survive any other signal. Other
             # parents, such as `uv run`, pass a signal on, and many workers abort their job at the second.
-            later = next_targets(tree, self.root_pid, self._initial_keys, self._signalled, overdue=True)
+            later = next_targets(own, first, self._initial_keys, self._signalled, overdue=True)
             targets += [process for process in later if process not in targets and _is_shell(process.parent)]
         for process in targets:
             self._signalled.add(process.key)

@@ -30,6 +30,8 @@ _FSCONFIG_CMD_CREATE = 6
 _FS_CLOEXEC = 0x1  # for fsopen() and fsmount()
 MS_UNBINDABLE = 1 << 17
 MS_PRIVATE = 1 << 18
+_MS_NOSUID_NODEV_NOEXEC = 0xE
+_MS_NOATIME, _MS_NODIRATIME, _MS_STRICTATIME = 1 << 10, 1 << 11, 1 << 24
 _MNT_DETACH = 0x2
 _STATX_SIZE = 256
 _STATX_ATTR_MOUNT_ROOT = 0x2000
@@ -108,6 +110,17 @@ def mount_over(target: str, source: str, *, follow: bool = True) -> None:
     with libc.closing_fd(libc.syscall(NR.open_tree, AT_FDCWD, os.fsencode(source), flags)) as tree:
         set_attributes(tree, READ_ONLY)
         libc.syscall(NR.move_mount, tree, b"", AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
+
+
+def mount_proc() -> None:
+    """Cover /proc with that of this process's PID namespace.
+
+    In a user namespace, the kernel allows this only if nothing covers a part of the old one, and if both treat access
+    times alike.
+    """
+    old = os.statvfs("/proc").f_flag
+    times = old & (_MS_NOATIME | _MS_NODIRATIME) | (0 if old & (os.ST_NOATIME | os.ST_RELATIME) else _MS_STRICTATIME)
+    libc.call("mount", b"proc", b"/proc", b"proc", _MS_NOSUID_NODEV_NOEXEC | times, None)
 
 
 def make_root(mount: int) -> None:

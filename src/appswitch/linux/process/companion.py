@@ -17,13 +17,11 @@ def start(
     name: str,
     body: Callable[[int], object],
     keep: Collection[int],
-    pid: int = 0,
     report: Callable[[str], object] | None = None,
 ) -> None:
     """Call `body` with a pidfd of this process, in a double-forked process with a session of its own. Raises OSError.
 
-    Only the descriptors in `keep` stay open there. The other standard ones lead to /dev/null. With a `pid`, the pidfd
-    is of that process instead.
+    Only the descriptors in `keep` stay open there. The other standard ones lead to /dev/null.
 
     If `body` raises an exception, `report` gets its description. By default, that goes to the accompanied process's
     standard error.
@@ -48,7 +46,7 @@ def start(
 
     old_handler = _signal.signal(_signal.SIGCHLD, _signal.SIG_DFL)
     try:
-        with libc.closing_fd(os.pidfd_open(pid or os.getpid())) as pidfd:
+        with libc.closing_fd(os.pidfd_open(os.getpid())) as pidfd:
             if not (child := os.fork()):
                 forked.run_and_exit(name, fork_again)
         if os.waitpid(child, 0)[1]:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from appswitch.linux import libc
 from appswitch.linux.isolation.program_cgroup import namespace_of
-from appswitch.linux.process import procfs, signalling
+from appswitch.linux.process import procfs, sandbox_parents, signalling
 from appswitch.linux.process.procfs import STAT_CPU_TIMES, STAT_FLAGS, STAT_PARENT, STAT_SIGIGNORE, STAT_START_TIME
 
 
@@ -53,6 +53,18 @@ def select(processes: list[ProcessInfo], namespaces: Collection[int], known: Col
     for process in selected:  # the list grows during the loop
         selected += children.pop(process.pid, ())
     return selected
+
+
+def without_sandbox_parents(tree: list[ProcessInfo], first: int) -> tuple[list[ProcessInfo], int]:
+    """Return a program's processes and its first one's pid, as they would be without a sandbox's two parents."""
+    inits = {each.pid for each in tree if each.forked and procfs.process_name(each.pid) == sandbox_parents.INIT}
+    children = [each for each in tree if each.parent in inits]
+    if not children:
+        return tree, first
+    if any(each.pid in inits and each.parent == first for each in tree):  # the outer process exits with the command
+        inits.add(first)
+        first = min(children, key=lambda each: (each.started, each.pid)).pid
+    return [each for each in tree if each.pid not in inits], first
 
 
 def lineage(pid: int) -> list[int]:

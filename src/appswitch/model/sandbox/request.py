@@ -7,6 +7,8 @@ from appswitch.text.command_line import Option, UsageError, Values
 AUTO, STOP, KEEP = "auto", "stop", "keep"
 #: The value of --home for an empty home, which disappears with the sandbox.
 NO_HOME = "none"
+#: This option accepts a sandbox without a process namespace. So does this variable, with the value 1.
+SHARE_OPTION, SHARE_VARIABLE = "--share-processes", "APPSWITCH_SHARE_PROCESSES"
 
 OPTIONS = (
     Option("--read", "PATH", "with --sandbox: also let it read this file or folder", many=True),
@@ -16,10 +18,10 @@ OPTIONS = (
     Option(
         "--leftovers",
         "MODE",
-        "with --sandbox: which processes end when CMD exits: auto (those that read the terminal), stop (all) or keep "
-        "(none)",
+        "with --sandbox: when CMD exits, stop its other processes or keep them; auto means stop",
         (AUTO, STOP, KEEP),
     ),
+    Option(SHARE_OPTION, "", "with --sandbox: let it see your other processes, where it cannot have its own /proc"),
     Option("--pass-env", "NAME", "with --sandbox: also pass it this environment variable", many=True),
     Option(
         "--env-prefix", "PREFIX", "with --sandbox: pass each variable PREFIXNAME as NAME, which `run` itself ignores"
@@ -62,6 +64,7 @@ class SandboxRequest:
         self.profile = profile
         self.home = values.one("--home")
         self.leftovers = values.one("--leftovers") or AUTO
+        self.shares_processes = values.flag(SHARE_OPTION)
         self.read = values.all("--read")
         self.write = values.all("--write")
         self.hide = values.all("--hide")
@@ -96,6 +99,8 @@ def check(values: Values, uid: int) -> None:
         return
     if uid == 0:
         raise UsageError("--sandbox cannot confine root, who could undo it: add --user with an ordinary user")
+    if values.flag(SHARE_OPTION) and values.one("--leftovers") == STOP:
+        raise UsageError(f"--leftovers stop needs the process namespace that {SHARE_OPTION} gives up: leave one out")
     for name in ("--env-prefix", "--workdir", "--home"):
         if values.one(name) == "":  # an empty prefix would pass every variable
             raise UsageError(f"{name} needs a value: is a variable unset?")

@@ -9,4 +9,4 @@ export HOME=/tmp/home
 "$1" run --wait-for web -- curl -sS http://web/
 "$1" stop web
 [ "$(id -u)" != 0 ] || { chown www .; user=--user=www; }
-"$1" run $user --sandbox --egress-allow none -- sh -c 'test ! -e /www/index.html && echo confined'
+"$1" run $user --sandbox --share-processes --egress-allow none -- sh -c 'test ! -e /www/index.html && echo confined'

@@ -3,6 +3,7 @@
 Each process locks the file of its name in the current folder for as long as it lives, and writes its pid there.
 """
 
+import contextlib
 import ctypes
 import fcntl
 import os
@@ -22,7 +23,7 @@ def close(*fds):
 def prepare(kind):
     os.setsid()
     signal.signal(signal.SIGTERM, signal.SIG_IGN)
-    close(*{"reader": (), "holder": (0,)}.get(kind, (0, 1, 2)))
+    close(*(() if kind == "reader" else (0, 1, 2)))
     if kind == "polite":
         signal.signal(signal.SIGTERM, lambda *_: os._exit(os.open("terminated", os.O_CREAT)))
     if kind == "nested":
@@ -34,6 +35,17 @@ def hide(lock, report):
     os.set_inheritable(lock, True)
     os.dup2(report, 1)
     os.execv("unreadable-sh", ["sh", "-c", "echo; while [ -e hidden ]; do sleep 1; done"])
+
+
+def read_terminal():
+    """Try each way to the terminal until its input ends, and then save what was read."""
+    text = b""
+    for path in ("/dev/console", "/dev/tty", 0, 1, 5):
+        with contextlib.suppress(OSError):
+            text += os.read(path if isinstance(path, int) else os.open(path, os.O_RDONLY | os.O_NOCTTY), 100)
+    with open("reading", "wb") as file:
+        file.write(text)
+    os.rename("reading", "read")
 
 
 def linger(kind):
@@ -52,6 +64,8 @@ for kind in sys.argv[1:]:
         if kind == "hidden":
             hide(lock, report)
         os.write(report, b"x")
+        if kind == "reader":
+            read_terminal()
         linger(kind)
         os._exit(0)
     os.close(report)

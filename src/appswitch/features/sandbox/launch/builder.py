@@ -31,7 +31,6 @@ def main(arguments: list[str]) -> int:
             return 0  # the launcher leaves the start to Python
         values = values_of(arguments[6:-1])
         sandbox = Sandbox(SandboxRequest(values), inherited.environment(), program, run_dir, fds)
-        sandbox.start_monitor(os.getppid())
         account_lines = accounts.missing_lines(*accounts.own_ids(), is_sandbox=True)
         libc.call_named(os.setns, launcher, os.CLONE_NEWUSER | os.CLONE_NEWNS)
         if account_lines:

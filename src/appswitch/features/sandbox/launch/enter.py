@@ -1,12 +1,10 @@
-"""Moves this process into its sandbox: its own files, IPC objects and environment, and no signals to the outside."""
+"""Moves this process into its sandbox: its own files, IPC objects and environment. `job` adds its processes."""
 
 import os
 
 from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.root import NewRoot
 from appswitch.features.sandbox.launch.survey import Survey
-from appswitch.features.sandbox.monitor import home_lock
-from appswitch.features.sandbox.monitor.monitor import Monitor
 from appswitch.launch import execution
 from appswitch.linux import libc
 from appswitch.linux.events import inotify
@@ -16,18 +14,14 @@ from appswitch.model.sandbox import environment as variables
 from appswitch.model.sandbox import layout as layouts
 from appswitch.model.sandbox.home import LOGIN_SCRIPT, XDG_FOLDERS, login_script, with_own_commands
 from appswitch.model.sandbox.layout import READ, WRITE
-from appswitch.model.sandbox.request import STOP, SandboxError, SandboxRequest
+from appswitch.model.sandbox.request import SandboxError, SandboxRequest
 lazy from appswitch.linux.isolation import namespace_calls
 
 _MFD_CLOEXEC = 1
 _PR_SET_NO_NEW_PRIVS = 38
 _SIGNALS_WARNING = (
     "the program can still send signals to your other processes, and end them, because this kernel's Landlock cannot "
-    "prevent that: use Linux 6.12 or later with Landlock enabled"
-)
-_RENAMES_WARNING = (
-    "with --allow-renames, a process that hides or keeps forking can escape --leftovers stop: leave --allow-renames "
-    "out for a program that may be hostile"
+    "prevent that: leave out --share-processes, or use Linux 6.12 or later with Landlock enabled"
 )
 
 
@@ -67,56 +61,48 @@ class Sandbox:
         if search_path := self.environment.get(b"PATH"):
             self._layout.files[f"{survey.real_home}/{LOGIN_SCRIPT}"] = login_script(os.fsdecode(search_path))
         self._warnings = [] if request.is_of_application else survey.warnings  # `app up` prints them once
-        self._leftovers = request.leftovers
+        self._shares_processes = request.shares_processes
+        #: The lasting home, or "".
+        self.home = survey.layout.home
 
-    def start_monitor(self, program_pid: int, *, allow_renames: bool = False) -> None:
-        """Start the process that cleans up after the program. Raises SandboxError.
-
-        Call this before entering the program's namespaces, and after starting every process that is not the sandbox's.
-        """
-        home = self._lasting_home.folder if self._lasting_home else ""
-        if home:
-            home_lock.wait(home)
-        self._monitor = Monitor(self._leftovers, home)
-        if self._leftovers == STOP and allow_renames:  # a Landlock layer that allows renames would forbid the mounts
-            self._warnings.append(_RENAMES_WARNING)
-        elif self._leftovers == STOP:
-            assert program_pid == os.getpid()
-            try:
-                self._monitor.scope_signals()
-            except OSError as error:
-                raise _cannot_build(error) from None
-        self._monitor.start(program_pid)
-
-    def enter(self, *, allow_renames: bool = False) -> list[str]:
+    def enter(self, *, shares_terminal: bool) -> list[str]:
         """Confine this process irreversibly, and return warnings for the user. Raises SandboxError.
 
         The process needs CAP_SYS_ADMIN in the program's user namespace, and the switch must have copies of `fds`.
-        With `allow_renames`, the ban on TCP connects is applied here, because that layer would forbid the mounts.
         """
-        warnings = self.mount()
+        warnings = self.mount(shares_terminal=shares_terminal)
         try:
             os.chdir(self._working_folder)
             inherited.close_folders()  # through an open folder, it would reach all of the host's files
             libc.call_named(os.unshare, os.CLONE_NEWIPC)
             libc.call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)  # a file's capabilities would apply to the mounts
+        except OSError as error:
+            raise _cannot_build(error) from None
+        if self._workdir:
+            self._change_folder(self._workdir)
+        return warnings
+
+    def restrict(self, *, allow_renames: bool) -> list[str]:
+        """Add the last Landlock layers, in the command's own process, and return warnings. Raises SandboxError.
+
+        With `allow_renames`, the ban on TCP connects is applied here, because that layer would forbid the mounts.
+        """
+        try:
             if allow_renames:
                 landlock.deny_tcp_connect(allow_renames=True)
             confines_signals = landlock.restrict(signals=True, allow_renames=allow_renames)
         except OSError as error:
             raise _cannot_build(error) from None
-        if self._workdir:
-            self._change_folder(self._workdir)
-        return warnings if confines_signals else [*warnings, _SIGNALS_WARNING]
+        return [_SIGNALS_WARNING] if self._shares_processes and not confines_signals else []
 
-    def mount(self) -> list[str]:
+    def mount(self, *, shares_terminal: bool = True) -> list[str]:
         """Replace the root of the current mount namespace, and return warnings for the user. Raises SandboxError.
 
         This is the first step of `enter`. The compiled launcher takes the others itself.
         """
         layout_fd, inotify_fd = self.fds
         try:
-            self._change_root()
+            self._change_root(shares_terminal=shares_terminal)
             os.write(layout_fd, layouts.encode(self._mounts))
         except OSError as error:
             raise _cannot_build(error) from None
@@ -143,20 +129,19 @@ class Sandbox:
                 f"{path} cannot be the working folder ({error.strerror}): choose one that the sandbox can write"
             ) from None
 
-    def _change_root(self) -> None:
+    def _change_root(self, *, shares_terminal: bool) -> None:
         # The switch needs these two, when the host replaces /etc/resolv.conf or /etc/hosts (`launch.host_files`).
         private_dir = f"{self._run_dir}/stats"
         own_files = {private_dir: WRITE, f"{self._run_dir}/resolv.conf": READ}
         old_umask = os.umask(0o022)
         root = NewRoot(private_dir)
-        root.add_system()
+        root.add_system(shares_terminal=shares_terminal)
         for path, access in sorted((self._mounts | own_files).items()):
             root.add(path, access, self._layout.filtered.get(path, ""))
         for folder, files in self._layout.copies.items():
             root.copy_files(folder, files)
         root.add_links(self._layout.links)
         root.add_files(self._layout.files)
-        self._monitor.hand_over()
         root.enter()
         if self._lasting_home is not None:
             self._warnings += self._lasting_home.prepare(private_dir)

@@ -44,13 +44,13 @@ class NewRoot:
         self._folders: dict[str, int | None] = {"": self._root}
         self._to_seal = [self._root]
 
-    def add_system(self) -> None:
-        """Add /proc, and a /dev with harmless devices, this process's terminal, and terminals of the sandbox's own."""
+    def add_system(self, *, shares_terminal: bool) -> None:
+        """Add a /dev with harmless devices and terminals of the sandbox's own, and the /proc that its init covers."""
         self._bind("/proc", "/proc", 0)
         for device in DEVICES:
             if os.path.exists(device):
                 self._bind(device, device, NO_SETUID)
-        if terminal := _terminal():
+        if shares_terminal and (terminal := _terminal()):
             self._bind("/dev/console", terminal, NO_SETUID)  # ttyname(3) finds it there
         with libc.closing_fd(mounts.create("devpts", NO_SETUID, mode="620", ptmxmode="666")) as terminals:
             self._attach("/dev/pts", terminals)

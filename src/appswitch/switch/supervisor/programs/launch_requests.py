@@ -119,8 +119,8 @@ class LaunchRequests:
             raise SwitchError("the launcher does not support health commands")
         if values.flag("--workdir"):
             raise SwitchError("the launcher does not support --workdir")
-        if values.one("--leftovers") == sandbox_request.STOP:
-            raise SwitchError("the launcher does not support --leftovers stop")
+        if values.one("--leftovers") == sandbox_request.KEEP or values.flag(sandbox_request.SHARE_OPTION):
+            raise SwitchError("the launcher does not support a sandbox whose processes may remain")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
             raise SwitchError("the launcher supports only seccomp")
         registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))

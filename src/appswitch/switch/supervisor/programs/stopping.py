@@ -122,7 +122,8 @@ def _signal(entry: ProgramEntry, mark: Mark, processes: list[ProcessInfo], now: 
         overdue_at = now + mark.grace
         reason = "none of its processes could be sent SIGTERM"
         mark = mark._replace(detail=reason, until=None, overdue_at=overdue_at, original=sorted(alive))
-    targets = next_targets(tree, entry.pid, set(mark.original), set(mark.signalled), overdue=now >= overdue_at)
+    tree, first = program_processes.without_sandbox_parents(tree, entry.pid)
+    targets = next_targets(tree, first, set(mark.original), set(mark.signalled), overdue=now >= overdue_at)
     if not targets:
         return mark
     pids, detail = [], mark.detail
