@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from appswitch.linux.process import procfs, sandbox_parents
+
 from .modes import Person
 
 DEADLINE = 90.0
@@ -71,11 +73,12 @@ class Program:
 
     def pid_in_sandbox(self) -> int:
         """Return the pid of a sandbox's command, as seen from outside. It is the first child of the init."""
-        pid = self.pid
-        for _ in range(2):
-            children = Path(f"/proc/{pid}/task/{pid}/children")
-            pid = int(wait_until(children.read_text, lambda: f"the command of {self}").split()[0])
-        return pid
+
+        def look() -> int | None:
+            inits = (pid for pid in procfs.children(self.pid) if procfs.process_name(pid) == sandbox_parents.INIT)
+            return next((pid for init in inits for pid in procfs.children(init)), None)
+
+        return wait_until(look, lambda: f"the command of {self}")
 
     @property
     def stdin(self) -> IO[bytes]:
