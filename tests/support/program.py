@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
-from appswitch.linux.process import procfs, sandbox_parents
+from appswitch.linux.process import sandbox_parents
 
 from .modes import Person
 
@@ -75,8 +75,7 @@ class Program:
         """Return the pid of a sandbox's command, as seen from outside. It is the first child of the init."""
 
         def look() -> int | None:
-            inits = (pid for pid in procfs.children(self.pid) if procfs.process_name(pid) == sandbox_parents.INIT)
-            return next((pid for init in inits for pid in procfs.children(init)), None)
+            return pid if (pid := sandbox_parents.command_of(self.pid)) != self.pid else None
 
         return wait_until(look, lambda: f"the command of {self}")
 

@@ -16,7 +16,7 @@ from functools import partial
 from appswitch.channel import notices
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace, untrusted
-from appswitch.linux.process import credentials, forked, pidfd, procfs
+from appswitch.linux.process import credentials, forked, pidfd, procfs, sandbox_parents
 from appswitch.model.apps import app_tags
 from appswitch.model.serving.wait_budget import WaitBudget
 from appswitch.table.store import Table
@@ -59,7 +59,7 @@ class Notices:
                 return
         if self._writers[identity.uid] < MAX_WRITERS:
             with suppress(OSError):
-                self._start_writer(program, record["pid"], f"appswitch: {text}\n")
+                self._start_writer(program, sandbox_parents.command_of(record["pid"]), f"appswitch: {text}\n")
 
     def _start_writer(self, program: TrappedProgram, pid: int, line: str) -> None:
         """Have a line written to the stderr of the program's first process. Raises OSError."""

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.linux.process import procfs
 from support import launcher, modes
 from support.policies import apply, rule
 from support.program import wait_until
@@ -102,7 +103,9 @@ def test_passwords_reach_only_their_own_proxy_and_appear_nowhere(internet, proxy
         assert USERS_PASSWORD.encode() not in data
     # The process that runs the health command is a fork of `run`. Its capabilities keep the program out of it.
     [runner] = filter(_is_health_runner, pids_with_environment(f"APPSWITCH_RUN_DIR={host.run_dir}"))
-    assert clients[1].errno(f"open('/proc/{runner}/environ')") == "EACCES"
+    # The same holds for the sandbox's init.
+    for pid in (procfs.status(runner)["NSpid"].split()[-1], 1):
+        assert clients[1].errno(f"open('/proc/{pid}/environ')") == "EACCES"
 
     options = [own[0], f"--egress-proxy-password-file={host.base}/password"]
     assert "(Permission denied)" in host.check(["true"], options=options, status=125).stderr
