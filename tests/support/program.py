@@ -10,6 +10,8 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from appswitch.linux.process import sandbox_parents
+
 from .modes import Person
 
 DEADLINE = 90.0
@@ -68,6 +70,14 @@ class Program:
     @property
     def pid(self) -> int:
         return self.process.pid
+
+    def pid_in_sandbox(self) -> int:
+        """Return the pid of a sandbox's command, as seen from outside. It is the first child of the init."""
+
+        def look() -> int | None:
+            return pid if (pid := sandbox_parents.command_of(self.pid)) != self.pid else None
+
+        return wait_until(look, lambda: f"the command of {self}")
 
     @property
     def stdin(self) -> IO[bytes]:

@@ -15,6 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.installation import interpreter
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
+from appswitch.model.sandbox.request import SHARE_VARIABLE
 from appswitch.text.diagnostics import print_status as print_status
 from appswitch.text.diagnostics import print_stderr as print_stderr
 from appswitch.text.diagnostics import warn as warn
@@ -26,6 +27,7 @@ COMMANDS = {
     "run": "run a program with its own name, virtual IP and tags",
     "app": "run an application from app.toml or a Procfile",
     "profile": "add or list saved options of run, as for a coding agent",
+    "home": "list or prune the lasting homes of sandboxes",
     "up": "start the switch (run does that automatically)",
     "down": "stop the switch",
     "status": "show the switch's state, problems and counters",
@@ -71,6 +73,7 @@ _IN_SANDBOX = ("allow", "app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
 _OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE, interpreter.DEBUG_VARIABLE}
+_OTHER_VARIABLES |= {SHARE_VARIABLE}
 _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "HOST", "NEEDS", "URL")}
 
 

@@ -16,7 +16,7 @@ from functools import partial
 from appswitch.channel import notices
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace, untrusted
-from appswitch.linux.process import credentials, forked, pidfd, procfs
+from appswitch.linux.process import credentials, forked, pidfd, procfs, sandbox_parents
 from appswitch.model.apps import app_tags
 from appswitch.model.serving.wait_budget import WaitBudget
 from appswitch.table.store import Table
@@ -59,7 +59,7 @@ class Notices:
                 return
         if self._writers[identity.uid] < MAX_WRITERS:
             with suppress(OSError):
-                self._start_writer(program, record["pid"], f"appswitch: {text}\n")
+                self._start_writer(program, sandbox_parents.command_of(record["pid"]), f"appswitch: {text}\n")
 
     def send_once(self, program: TrappedProgram, text: str) -> None:
         """Log the sentence as a warning and deliver it, unless the program has had it from this worker."""

@@ -172,7 +172,7 @@ class Recording:
         self.keep("homes", links.parents[1], "*/.appswitch-links")
 
     def commands_and_docker(self) -> None:
-        from appswitch.cli.commands.app import docker
+        from appswitch.cli.commands.app import docker  # noqa: I001 (these are the modules of 0.9.0)
         from appswitch.control.paths import RunDir
         from appswitch.features.apps import docker_status
         from appswitch.features.apps.browse.profiles import BrowserDir

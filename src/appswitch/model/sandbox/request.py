@@ -5,19 +5,23 @@ from appswitch.text.command_line import Option, UsageError, Values
 
 #: The values of --leftovers.
 AUTO, STOP, KEEP = "auto", "stop", "keep"
+#: The value of --home for an empty home, which disappears with the sandbox.
+NO_HOME = "none"
+#: This option accepts a sandbox without a process namespace. So does this variable, with the value 1.
+SHARE_OPTION, SHARE_VARIABLE = "--share-processes", "APPSWITCH_SHARE_PROCESSES"
 
 OPTIONS = (
     Option("--read", "PATH", "with --sandbox: also let it read this file or folder", many=True),
     Option("--write", "PATH", "with --sandbox: also let it change this file or folder", many=True),
     Option("--hide", "PATH", "with --sandbox: show this file or folder as empty", many=True),
-    Option("--home", "DIR", "with --sandbox: use this folder as its home, so that logins and caches last"),
+    Option("--home", "DIR", "with --sandbox: use this home instead of the project's own; none gives a throwaway one"),
     Option(
         "--leftovers",
         "MODE",
-        "with --sandbox: which processes end when CMD exits: auto (those that read the terminal), stop (all) or keep "
-        "(none)",
+        "with --sandbox: when CMD exits, stop its other processes or keep them; auto means stop",
         (AUTO, STOP, KEEP),
     ),
+    Option(SHARE_OPTION, "", "with --sandbox: let it see your other processes, where it cannot have its own /proc"),
     Option("--pass-env", "NAME", "with --sandbox: also pass it this environment variable", many=True),
     Option(
         "--env-prefix", "PREFIX", "with --sandbox: pass each variable PREFIXNAME as NAME, which `run` itself ignores"
@@ -37,14 +41,15 @@ class SandboxError(Exception):
 class AppliedProfile:
     """What `run` must know of its profile, beyond the values of the options."""
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, name: str, path: str) -> None:
+        self.name = name
         self.path = path
         #: The profile and each of its @FILEs. The sandbox must not be able to change them.
         self.files = [path]
         #: The options that have values from the profile.
         self.options: list[str] = []
-        #: The name of the project's home among those of all profiles, or "" if it has none there.
-        self.home_name = ""
+        #: The name that releases before 0.10.0 have given to its home for this project.
+        self.old_home_name = ""
 
     def with_source(self, message: str) -> str:
         """Add the profile's path to an error message that is about one of its options."""
@@ -59,6 +64,7 @@ class SandboxRequest:
         self.profile = profile
         self.home = values.one("--home")
         self.leftovers = values.one("--leftovers") or AUTO
+        self.shares_processes = values.flag(SHARE_OPTION)
         self.read = values.all("--read")
         self.write = values.all("--write")
         self.hide = values.all("--hide")
@@ -93,6 +99,8 @@ def check(values: Values, uid: int) -> None:
         return
     if uid == 0:
         raise UsageError("--sandbox cannot confine root, who could undo it: add --user with an ordinary user")
+    if values.flag(SHARE_OPTION) and values.one("--leftovers") == STOP:
+        raise UsageError(f"--leftovers stop needs the process namespace that {SHARE_OPTION} gives up: leave one out")
     for name in ("--env-prefix", "--workdir", "--home"):
         if values.one(name) == "":  # an empty prefix would pass every variable
             raise UsageError(f"{name} needs a value: is a variable unset?")

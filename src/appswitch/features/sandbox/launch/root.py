@@ -11,10 +11,11 @@ from appswitch.features.sandbox.launch import paths
 from appswitch.linux import libc
 from appswitch.linux.isolation import mounts
 from appswitch.linux.isolation.mounts import NO_DEVICES, NO_SETUID, READ_ONLY
-from appswitch.model.sandbox.layout import DEVICES, FIXED, HIDDEN, PRIVATE, READ, WRITE
+from appswitch.model.sandbox import git_config
+from appswitch.model.sandbox.layout import DEVICES, FILTERED, FIXED, HIDDEN, HOME, PRIVATE, READ, WRITE
 from appswitch.model.sandbox.request import SandboxError
 
-_ATTRIBUTES = {READ: READ_ONLY | NO_SETUID | NO_DEVICES, WRITE: NO_SETUID, FIXED: NO_SETUID}
+_ATTRIBUTES = {READ: READ_ONLY | NO_SETUID | NO_DEVICES, WRITE: NO_SETUID, FIXED: NO_SETUID, HOME: NO_SETUID}
 _DEVICE_LINKS = {
     "/dev/fd": "/proc/self/fd",
     "/dev/stdin": "/proc/self/fd/0",
@@ -43,20 +44,20 @@ class NewRoot:
         self._folders: dict[str, int | None] = {"": self._root}
         self._to_seal = [self._root]
 
-    def add_system(self) -> None:
-        """Add /proc, and a /dev with harmless devices, this process's terminal, and terminals of the sandbox's own."""
+    def add_system(self, *, shares_terminal: bool) -> None:
+        """Add a /dev with harmless devices and terminals of the sandbox's own, and the /proc that its init covers."""
         self._bind("/proc", "/proc", 0)
         for device in DEVICES:
             if os.path.exists(device):
                 self._bind(device, device, NO_SETUID)
-        if terminal := _terminal():
+        if shares_terminal and (terminal := _terminal()):
             self._bind("/dev/console", terminal, NO_SETUID)  # ttyname(3) finds it there
         with libc.closing_fd(mounts.create("devpts", NO_SETUID, mode="620", ptmxmode="666")) as terminals:
             self._attach("/dev/pts", terminals)
         self.add_links(_DEVICE_LINKS)
 
-    def add(self, path: str, access: str) -> None:
-        """Mount one entry of a layout, after those above it. Raises SandboxError."""
+    def add(self, path: str, access: str, text: str = "") -> None:
+        """Mount one entry of a layout, after those above it. `text` is that of a filtered file. Raises SandboxError."""
         try:
             if access == PRIVATE or (access == HIDDEN and stat.S_ISDIR(os.lstat(path).st_mode)):
                 folder = _new_folder("700" if access == PRIVATE else "755")
@@ -64,6 +65,9 @@ class NewRoot:
                 self._folders[path] = folder
                 if access == HIDDEN:
                     self._to_seal.append(folder)
+            elif access == FILTERED:
+                with libc.closing_fd(_mount_of_text(self._private_dir, text)) as copy:
+                    self._attach(path, copy)
             elif access == HIDDEN:
                 self._bind(path, f"{self._private_dir}/{_EMPTY_FILE}", _ATTRIBUTES[READ])
             else:
@@ -105,18 +109,13 @@ class NewRoot:
         """Create files with these texts, except where a mount or a link has brought the host's."""
         for path, text in files.items():
             if place := self._create_parents(path):
+                mode = 0o755 if text.startswith("#!") else 0o644
                 try:
-                    file = os.open(place[1], os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o644, dir_fd=place[0])
+                    file = os.open(place[1], os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode, dir_fd=place[0])
                 except FileExistsError:
                     continue
                 with libc.closing_fd(file):
                     os.write(file, os.fsencode(text))
-
-    def private_folder(self, path: str) -> int:
-        """Return the descriptor of a private folder. It stays open until `enter`."""
-        folder = self._folders[path]
-        assert folder is not None
-        return folder
 
     def enter(self) -> None:
         """Make it the root of this mount namespace. Only the private folders and the writable mounts stay writable."""
@@ -159,11 +158,13 @@ class NewRoot:
 
 
 def cover_again(path: str, access: str, private_dir: str) -> None:
-    """Restore a read-only or hidden entry in the current root, if the host has replaced its file. Raises OSError."""
+    """Restore an entry of `layout.covers` in the current root, if the host has replaced its file. Raises OSError."""
     with libc.closing_fd(mounts.open_exactly(path)) as file:
         if mounts.is_mount_point(file):
             return
-        if access == READ:
+        if access == FILTERED and stat.S_ISREG(os.fstat(file).st_mode):
+            cover = _mount_of_text(private_dir, git_config.without_credentials(_read_exactly(path)))
+        elif access in (READ, FILTERED):
             cover = mounts.clone(file, _ATTRIBUTES[READ])
         elif stat.S_ISDIR(os.fstat(file).st_mode):
             cover = mounts.create("tmpfs", _ATTRIBUTES[READ], mode="755")
@@ -172,6 +173,27 @@ def cover_again(path: str, access: str, private_dir: str) -> None:
                 cover = mounts.clone(empty_file, _ATTRIBUTES[READ])
         with libc.closing_fd(cover):
             mounts.attach(cover, file)
+
+
+def _read_exactly(path: str) -> str:
+    """Return the text of a file, without following any link. Raises OSError."""
+    folder, name = os.path.split(path)
+    with (
+        libc.closing_fd(mounts.open_exactly(folder)) as parent,
+        libc.closing_fd(mounts.open_in(parent, name, os.O_RDONLY)) as file,
+    ):
+        return os.fsdecode(os.read(file, paths.MAX_FILE_SIZE))
+
+
+def _mount_of_text(private_dir: str, text: str) -> int:
+    """Return a detached, read-only mount of a new file with this text. Raises OSError."""
+    name = f"settings-{os.urandom(8).hex()}"
+    with (
+        libc.closing_fd(mounts.open_exactly(private_dir)) as folder,
+        libc.closing_fd(mounts.open_in(folder, name, os.O_WRONLY | os.O_CREAT | os.O_EXCL)) as file,
+    ):
+        os.write(file, os.fsencode(text))
+        return mounts.clone(file, _ATTRIBUTES[READ])
 
 
 def _new_folder(mode: str) -> int:
