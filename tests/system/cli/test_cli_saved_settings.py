@@ -29,7 +29,7 @@ def given(folder: Path, text: str) -> sources.Config:
         ("EGRESS=deny", "", {"egress": "deny"}),
         ("other:egress=deny", "", {"egress": "deny"}),
         ("egress=deny", "", {}),
-        ("--egress=deny", "EGRESS=", {}),
+        ("--log-level=debug", "LOG_LEVEL=", {}),  # a restriction is not cleared so: see test_empty_values.py
         ("--egress=deny", "egress=allow", {"egress": "allow"}),
         ("--egress=deny egress=allow", "egress=allow", {"egress": "deny"}),
         ("--egress=deny egress=allow", "egress=gateway", {"egress": "gateway"}),

@@ -16,9 +16,9 @@ CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch c
 #: The headings under which the help lists the settings.
 OPTION_GROUPS = {
     "Cluster": (
-        "--node-interface --join --secure --unencrypted --node-name --advertise --port-range --gossip-port "
-        "--timings --failover-grace --tunnel-range --tunnel-mtu --tunnel-ports"
+        "--node-interface --join --node-name --advertise --port-range --gossip-port --timings --failover-grace"
     ),
+    "Encryption": "--secure --unencrypted --tunnel-range --tunnel-mtu --tunnel-ports",
     "Users": "--socket-group --socket-mode --per-user --share",
     "Addresses and egress": (
         "--range --outside-address --resolver --dns-forward --egress --egress-proxy --egress-proxy-password-file"
