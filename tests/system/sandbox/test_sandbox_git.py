@@ -112,8 +112,9 @@ def advised(done):
         'ln -s "$PWD/my scripts" ~/linked; ln -s ~/linked/pre-commit .git/hooks/',
         'mkdir ~/hooks; ln -s "$PWD/my scripts/pre-commit" ~/hooks; git config --global core.hooksPath ~/hooks',
         'cp /bin/sh ~; cp my*/* .git/hooks; sed -i "s,/bin,$HOME," .git/hooks/pre-commit',
+        'cp my*/* ~/tool; cp ~/tool .git/hooks/pre-commit; sed -i "s,^echo.*,$HOME/tool || true," .git/hooks/*',
     ],
-    ids=["link", "hooks-path", "two-links", "global", "interpreter"],
+    ids=["link", "hooks-path", "two-links", "global", "interpreter", "named-program"],
 )
 def test_a_hook_that_cannot_run_gets_a_warning_whose_advice_works(laptop, setup):
     laptop.script(laptop.project / "my scripts/pre-commit", "echo checked")
@@ -133,12 +134,15 @@ def test_a_branchs_change_to_a_hook_is_not_undone(laptop, change):
     setup = "git config core.hooksPath .githooks; touch file; git add .; git commit -qm old; git switch -qc topic"
     laptop.native(f"{setup}; {change}; git add .; git commit -qm new; git switch -q main", cwd=project)
     script = """
+        git commit -qm diverged --allow-empty; git rebase -q topic && exit 1
+        git diff --quiet HEAD && test -z "$(git status --short)"
         git switch -q topic && exit 1
         echo work > file
         git commit -qam lossy --no-verify && exit 1
         git commit -qm work file
     """
     errors = laptop.run(script, cwd=project).stderr
+    assert "this rebase would stop halfway" in errors
     for expected in ("`git restore` for .githooks/", "would undo a change to .githooks/", "the hook ran"):
         assert expected in errors
     assert laptop.native("git show --format=%s --name-only topic", cwd=project).split() == ["work", "file"]
@@ -165,6 +169,10 @@ def test_the_scripts_of_linked_hooks_are_read_only(laptop):
 def test_lfs_fails_until_its_hook_is_installed(laptop):
     need("git-lfs")
     laptop.native("git lfs install --skip-repo")
+    laptop.native("echo old > old.iso; git add .; git commit -qm old")
+    migrate = "git lfs version; git lfs ls-files; ! git lfs migrate import --everything --include '*.iso' --yes"
+    assert "git-lfs-install-outside" in laptop.run(migrate).stderr
+    assert laptop.native("git show HEAD:old.iso; git status --short") == "old\n"
     work = "git lfs track '*.bin'; echo data > large.bin; git add .; git commit -qm large"
     assert "run `git lfs install`" in laptop.run(work, status=128).stderr
     laptop.native("git lfs install")
@@ -198,6 +206,24 @@ def test_settings_come_in_without_credentials_unless_they_are_named(laptop):
     assert actor("shell('git remote get-url origin')") == [0, "https://git.test/new\n"]
     named = laptop.run("git config --list", "--read", tokens, "--read", ".git/config")
     assert (named.stdout.count("hunter2"), named.stderr) == (3, "")
+
+
+def test_no_credential_comes_in_later_or_from_another_worktree(laptop):
+    laptop.native("git config extensions.worktreeConfig true; git worktree add -q ../other")
+    laptop.native("git -C ../other config --worktree http.extraHeader 'X-Key: hunter2'")
+    actor = laptop.actor()
+    assert actor("shell('grep -r hunter2 .git')") == [1, ""]
+    laptop.native("git remote add origin https://me:hunter2@git.test/new")
+    wait_until(lambda: not actor("os.access('.git/config', os.W_OK)"), lambda: "the new configuration's mount")
+    assert actor("shell('git remote get-url origin')") == [0, "https://git.test/new\n"]
+
+
+def test_a_filter_that_seems_to_have_a_credential_fails_instead_of_being_skipped(laptop):
+    laptop.native("git config filter.redact.clean 'sed s/password=.*/password=REDACTED/'")
+    laptop.file(laptop.project / ".gitattributes", "db.ini filter=redact\n")
+    laptop.file(laptop.project / "db.ini", "password=hunter2\n")
+    assert "seems to have a credential" in laptop.run("git add db.ini", status=128).stderr
+    assert laptop.run("git add db.ini; git show :db.ini", "--read", ".git/config").stdout == "password=REDACTED\n"
 
 
 def test_hiding_a_tracked_file_gets_a_warning(laptop):

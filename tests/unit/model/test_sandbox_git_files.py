@@ -42,6 +42,8 @@ def test_tracked_paths_are_found_in_each_format(tmp_path, version, hash_function
         ("# old \\\npassword = hunter2\n; token = hunter2\n", "# old \\\n"),
         ('helper = "!f() { echo password=hunter2; }; f"\n', ""),
         ('pr = !curl -H "Authorization: Bearer hunter2"\n', ""),
+        ("pr = !curl -u me:hunter2 https://git.test\n[gitlab]\npat = hunter2\n", "[gitlab]\n"),
+        (f"[secrets]\npatterns = ghp_{'a' * 36}\n", "[secrets]\n"),
         (f"login = !tool ghp_{'a' * 36}\n", ""),
         ('proxy = "me:hunter2@proxy.test:3128"\n', 'proxy = "proxy.test:3128"\n'),
     ],
@@ -57,6 +59,7 @@ def test_credentials_are_removed(text, expected):
         '[url "ssh://git@git.test:22/"]\ninsteadOf = https://git.test:443/@me\n[user]\nemail = me@git.test',
         '[credential]\nhelper = "!f() { echo password=$TOKEN; }; f"\n\n# a comment\n[core]\naskPass = ask\n',
         '[branch "token"]\nmerge = refs/heads/highs_and_lows_of_the_last_year\n[user]\nsigningKey = ABC\n',
+        "[secrets]\npatterns = password=.+\n[hooks]\nscanSecrets = true\n[alias]\npr = !curl -u me:$TOKEN\n",
         "[alias]\nlong = log \\\n  --oneline \\",
     ],
 )

@@ -2,7 +2,7 @@
 
 _ESCAPES = {"n": "\n", "t": "\t", "b": "\b"}
 #: The names of settings that hold a secret, and parts of such names. Any extra header may be one that logs in.
-_SECRET_NAMES = ("pass", "smtppass", "extraheader")
+_SECRET_NAMES = ("pass", "pat", "smtppass", "extraheader")
 _SECRET_NAME_PARTS = ("token", "password", "passwd", "secret", "apikey", "api-key", "accesskey")
 #: A secret follows these in the command of an alias or of a credential helper.
 _SECRET_LABELS = (
@@ -12,6 +12,18 @@ _SECRET_LABELS = (
 #: The tokens of GitHub and GitLab start like this, and have at least so many characters.
 _TOKEN_PREFIXES = ("ghp_", "gho_", "ghu_", "ghs_", "github_pat_", "glpat-")
 _MIN_TOKEN_LENGTH = 24
+#: A setting with such a value only turns something on or off, as `hooks.scanSecrets` might.
+_BOOLEANS = ("true", "false", "yes", "no", "on", "off", "1", "0")
+#: The values of git-secrets are patterns, such as `password=.+`, without which its hook would accept any commit.
+_PATTERN_SECTION = "secrets"
+#: Without one of these commands, git would silently commit something else. So a command that fails takes its place.
+_DECISIVE_COMMANDS = ("filter.clean", "filter.smudge", "filter.process", "merge.driver", "hook.command")
+_FAILING_COMMAND = (
+    '"echo appswitch: this command seems to have a credential, so the sandbox lacks it: '
+    'to pass it, give --read with its file of git settings >&2; false"'
+)
+#: git has no limit of its own. This one leaves room for some 300,000 branches.
+MAX_SIZE = 32 << 20
 
 
 def values(text: str, *keys: str) -> list[str]:
@@ -22,7 +34,7 @@ def values(text: str, *keys: str) -> list[str]:
         line = line.strip()
         if line.startswith("["):
             header, line = _split_header(line)
-            section = header.replace(".", " ").partition(" ")[0].lower()
+            section = _section_of(header)
         name, has_value, value = line.partition("=")
         if has_value and f"{section}.{name.strip().lower()}" in keys:
             found.append(_unquote(value.strip()))
@@ -32,15 +44,23 @@ def values(text: str, *keys: str) -> list[str]:
 def without_credentials(text: str) -> str:
     """Return the file without its tokens, passwords and extra headers, also in comments. All else stays as it is."""
     kept = []
+    section = ""
     for line in map(_without_logins, _logical_lines(text)):
         setting = line.removeprefix("\ufeff").strip()
         header = ""
         if setting.startswith("["):
             header, setting = _split_header(setting)
-        if not _is_secret(setting):
+            section = _section_of(header)
+        if not _is_secret(section, setting):
             kept.append(line)
-        elif header:
+            continue
+        if header:
             kept.append(f"[{header}]\n")
+        name = setting.partition("=")[0].strip().lower()
+        if f"{section}.{name}" in _DECISIVE_COMMANDS:
+            kept.append(f"{name} = {_FAILING_COMMAND}\n")
+            if section == "filter":  # git ignores the failure of any other filter
+                kept.append("required = true\n")
     return "".join(kept)
 
 
@@ -73,14 +93,25 @@ def _without_logins(line: str) -> str:
     return result
 
 
-def _is_secret(setting: str) -> bool:
+def _is_secret(section: str, setting: str) -> bool:
     text = setting.lstrip("#; \t").lower()
-    name = text.partition("=")[0].strip()
+    name, _, value = (part.strip() for part in text.partition("="))
+    if value in _BOOLEANS:
+        return False
     if name in _SECRET_NAMES or any(part in name for part in _SECRET_NAME_PARTS):
         return True
-    for label in _SECRET_LABELS:
-        if any(rest.lstrip("\\\"' ")[:1] not in ("$", "`", "") for rest in text.split(label)[1:]):  # not a variable
-            return True
+    return _has_token(text) or (section != _PATTERN_SECTION and _has_labelled_secret(text))
+
+
+def _has_labelled_secret(text: str) -> bool:
+    following = [rest for label in _SECRET_LABELS for rest in text.split(label)[1:]]
+    if "curl " in text:
+        logins = (rest.partition(" ")[0] for option in (" -u ", " --user ") for rest in text.split(option)[1:])
+        following += [login.partition(":")[2] for login in logins]
+    return any(rest.lstrip("\\\"' ")[:1] not in ("$", "`", "") for rest in following)  # not a variable
+
+
+def _has_token(text: str) -> bool:
     if not any(prefix in text for prefix in _TOKEN_PREFIXES):
         return False
     words = "".join(character if character.isalnum() or character in "_-" else " " for character in text).split()
@@ -93,6 +124,10 @@ def with_absolute_conditions(text: str, home: str) -> str:
     for keyword in ("gitdir", "gitdir/i"):
         text = text.replace(f'"{keyword}:~/', f'"{keyword}:{escaped}/')
     return text
+
+
+def _section_of(header: str) -> str:
+    return header.replace(".", " ").partition(" ")[0].lower()
 
 
 def _split_header(line: str) -> tuple[str, str]:

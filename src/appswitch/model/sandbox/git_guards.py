@@ -25,11 +25,14 @@ unset GIT_CONFIG_PARAMETERS
 hooks=$(git rev-parse --git-path hooks) || exit
 if [ ! -e "$hooks/pre-push" ] && [ -d "$hooks" ] && [ ! -w "$hooks" ]; then
     echo "appswitch: Git LFS cannot install its hook in the sandbox, so a push would omit the large files:" \\
-        "run \\`git lfs install\\` in this repository outside the sandbox" >&2
+        "run \\`git lfs install\\` in this repository outside the sandbox, and start that again" >&2
     exit 1
 fi
 exec sh -c "$(git config filter.lfs.process)"
 """
+
+#: `git lfs migrate` writes its objects without the filter. It fails at this folder, whose name is in its message.
+_NO_LFS_STORAGE = f"{FOLDER}/first-run-git-lfs-install-outside-the-sandbox"
 
 #: `--no-verify` does not skip prepare-commit-msg. Content that no commit has is the user's own edit, made outside.
 _HOOK = """#!/bin/sh
@@ -47,6 +50,12 @@ prepare-commit-msg)
     if files=$(staged_losses) && [ -n "$files" ]; then
         echo "appswitch: this commit would undo a change to ${files}because the sandbox protects that from git:" \\
             "leave it out of the commit, or commit outside the sandbox" >&2
+        exit 1
+    fi ;;
+pre-rebase)
+    if files=$(protected diff --name-only "$1" "${2:-HEAD}" 2>/dev/null) && [ -n "$files" ]; then
+        echo "appswitch: this rebase would stop halfway, because the sandbox protects" $files "from git:" \\
+            "rebase outside the sandbox" >&2
         exit 1
     fi ;;
 post-checkout)
@@ -72,10 +81,13 @@ class GitGuards:
         """Turn off git's automatic maintenance. It locks the files of all worktrees, and fails after each commit."""
         self._add_settings("[maintenance]\nauto = false\n[gc]\nauto = 0\n")
 
-    def guard_lfs(self) -> None:
-        """Make the filter of Git LFS fail in each repository in which it cannot install its hook."""
+    def guard_lfs(self, without_hook: list[str]) -> None:
+        """Make Git LFS fail wherever it cannot install its hook. Of such repositories, `without_hook` are known."""
         self.files[f"{FOLDER}/lfs"] = _LFS_FILTER
         self._add_settings(f'[filter "lfs"]\nprocess = {FOLDER}/lfs\nrequired = true\n')
+        self.files[f"{_NO_LFS_STORAGE}/config"] = f"[lfs]\nstorage = {_NO_LFS_STORAGE}\n"
+        for repository in without_hook:
+            self._include(f"{_NO_LFS_STORAGE}/config", repository)
 
     def guard_files(self, repository: str, protected: list[str], hooks: list[str]) -> None:
         """Put a check of these read-only paths before a worktree's hooks, of which those named in `hooks` exist."""
@@ -85,7 +97,10 @@ class GitGuards:
             if name in hooks or name not in _FREQUENT_HOOKS:
                 self.links[f"{folder}/{name}"] = "hook"
         self.files[f"{folder}/config"] = f"[core]\nhooksPath = {folder}\n"
-        self._add_settings(f'[includeIf "gitdir:{_as_pattern(repository)}"]\npath = {folder}/config\n')
+        self._include(f"{folder}/config", repository)
+
+    def _include(self, file: str, repository: str) -> None:
+        self._add_settings(f'[includeIf "gitdir:{_as_pattern(repository)}"]\npath = {file}\n')
 
     def _add_settings(self, text: str) -> None:
         self.files[_SETTINGS] = self.files.get(_SETTINGS, "") + text

@@ -9,8 +9,9 @@ from appswitch.model.sandbox.layout import HIDDEN, SandboxLayout
 
 #: The search for a hook's hard links ends after so many files. Any further link stays writable.
 _MAX_SEARCHED = 200_000
-#: The kernel reads this much of a script's first line.
-_MAX_SHEBANG_SIZE = 256
+#: So much of a hook's script is searched for the programs that it runs.
+_MAX_SCRIPT_SIZE = 16 << 10
+_SEPARATORS = bytes.maketrans(b"\"'=;()!", b"       ")
 
 
 class GitHooks:
@@ -18,15 +19,23 @@ class GitHooks:
 
     def __init__(self, layout: SandboxLayout, folders: list[str], repository: str) -> None:
         self._layout = layout
+        self._folders = folders
         self.repository = repository
         entries = (entry for folder in dict.fromkeys(folders) for entry in paths.list_folder(folder))
         self.files = sorted(each.path for each in entries if each.name in HOOK_NAMES and paths.is_program(each.path))
 
+    def cannot_get(self, name: str) -> bool:
+        """Return whether this hook is missing, and the program cannot install it."""
+        return not any(
+            os.path.lexists(f"{folder}/{name}") or self._layout.is_writable(os.path.realpath(folder))
+            for folder in self._folders
+        )
+
     def warnings(self) -> list[str]:
-        """Return warnings of the hooks that cannot run, which git would skip without a message."""
+        """Return warnings of the hooks that cannot run. Git skips those, and lefthook's script exits with 0."""
         warnings = []
         for hook in self.files:
-            if missing := self._missing(hook) or self._missing(_interpreter(hook)):
+            if missing := next(filter(None, map(self._missing, (hook, *_named_paths(hook)))), ""):
                 warnings.append(
                     f"git's {os.path.basename(hook)} hook cannot run, because {missing} is missing in the sandbox: "
                     f"add --read {_quoted(missing)}"
@@ -91,10 +100,14 @@ def scripts_folder(hooks_folder: str) -> str:
     return os.path.normpath(hooks_folder).removesuffix("/_")
 
 
-def _interpreter(script: str) -> str:
-    line = paths.read_bytes(script, _MAX_SHEBANG_SIZE).partition(b"\n")[0]
-    words = line[2:].split() if line.startswith(b"#!") else []
-    return os.fsdecode(words[0]) if words else ""
+def _named_paths(hook: str) -> list[str]:
+    """Return the absolute paths in a script, which begin with that of its interpreter."""
+    script = paths.read_bytes(hook, _MAX_SCRIPT_SIZE)
+    if not script.startswith(b"#!"):
+        return []
+    lines = [line for line in script[2:].splitlines() if not line.lstrip().startswith(b"#")]
+    words = b" ".join(lines).translate(_SEPARATORS).split()
+    return [os.fsdecode(word) for word in dict.fromkeys(words) if word.startswith(b"/") and b"\0" not in word]
 
 
 def _quoted(path: str) -> str:

@@ -97,6 +97,8 @@ class Repositories:
             )
             return
         self._protect_repository(common, folder)
+        if self._layout.is_writable(common):
+            self._protect_submodules(f"{common}/modules")
         self._protect_other_worktrees(common, own)
         if is_linked:
             self._protect_linked_worktree(common, own, folder)
@@ -119,7 +121,9 @@ class Repositories:
         for path, text in self._other_settings.items():
             is_project_file = self._layout.is_untrusted(path) and not _is_in_repository(path)
             is_wanted = is_project_file or self._layout.is_granted(path)
-            if not is_wanted and (copy := git_config.without_credentials(text)) != text:
+            copy = text if is_wanted else git_config.without_credentials(text)
+            # A repository's file may get a credential later, and only a copy is renewed without that.
+            if copy != text or (_is_in_repository(path) and not is_wanted):
                 self._layout.filter(path, copy)
         for path, text in self._user_settings.items():
             if self._layout.is_untrusted(path):  # in a repository of dotfiles, the copy could be committed
@@ -139,7 +143,7 @@ class Repositories:
         texts = (*self._user_settings.values(), *self._other_settings.values())
         filters = (command for text in texts for command in git_config.values(text, "filter.process"))
         if self._hooks and any("lfs" in command for command in filters):
-            guards.guard_lfs()
+            guards.guard_lfs([hooks.repository for hooks in self._hooks.values() if hooks.cannot_get("pre-push")])
         for worktree, hooks in self._hooks.items():
             if protected := self._protected_files(worktree):
                 guards.guard_files(hooks.repository, protected, [os.path.basename(file) for file in hooks.files])
@@ -174,13 +178,11 @@ class Repositories:
                     "hide only files that git does not track"
                 )
 
-    def _protect_repository(self, repository: str, worktree: str, depth: int = 0) -> None:
-        """Protect the hooks and the configuration of a repository, and those of its submodules."""
-        if not self._layout.is_writable(repository):
-            return
-        self._protect_folder(f"{repository}/hooks")
-        self._protect_configuration(repository, repository, worktree)
-        self._protect_submodules(f"{repository}/modules", depth)
+    def _protect_repository(self, repository: str, worktree: str) -> None:
+        """Protect the hooks and the configuration of a repository."""
+        if self._layout.is_writable(repository):
+            self._protect_folder(f"{repository}/hooks")
+            self._protect_configuration(repository, repository, worktree)
 
     def _protect_configuration(self, common: str, own: str, worktree: str) -> None:
         hooks = []
@@ -204,16 +206,11 @@ class Repositories:
             folders = [self._expand(path, worktree) for path in hooks[-1:] or (*self._user_hooks, f"{common}/hooks")]
             self._hooks[worktree] = GitHooks(self._layout, folders, own)
 
-    def _protect_submodules(self, folder: str, depth: int) -> None:
-        if depth > _MAX_SUBMODULE_DEPTH or os.path.islink(folder):
-            return
-        for entry in paths.list_folder(folder):
-            if os.path.isfile(f"{entry.path}/HEAD") and not entry.is_symlink():
-                worktree = _worktree_of(entry.path) or entry.path
-                paths.protect(self._layout, f"{worktree}/.git")
-                self._protect_repository(entry.path, worktree, depth + 1)
-            elif entry.is_dir(follow_symlinks=False):  # a submodule's name may have slashes
-                self._protect_submodules(entry.path, depth + 1)
+    def _protect_submodules(self, folder: str) -> None:
+        for repository in _submodules(folder):
+            worktree = _worktree_of(repository) or repository
+            paths.protect(self._layout, f"{worktree}/.git")
+            self._protect_repository(repository, worktree)
 
     def _protect_other_worktrees(self, common: str, own: str) -> None:
         """Protect their metadata, which `git worktree prune` would delete, since they are missing in the sandbox."""
@@ -225,6 +222,15 @@ class Repositories:
             if entry.path != own and (dot_git := _first_line(f"{entry.path}/gitdir")):
                 self._has_other_worktrees = True
                 paths.protect(self._layout, os.path.dirname(os.path.join(entry.path, dot_git)))
+                self._find_credentials(f"{entry.path}/config.worktree")
+                for repository in _submodules(f"{entry.path}/modules"):
+                    self._find_credentials(f"{repository}/config")
+
+    def _find_credentials(self, path: str) -> None:
+        """Have `filter_settings` copy another worktree's settings, if they have a credential."""
+        text = _read_settings(path)
+        if git_config.without_credentials(text) != text:
+            self._other_settings[os.path.realpath(path)] = text
 
     def _protect_linked_worktree(self, common: str, own: str, worktree: str) -> None:
         for name in ("gitdir", "commondir"):
@@ -232,7 +238,7 @@ class Repositories:
         for name in ("HEAD", "index"):  # those of the main worktree
             paths.protect(self._layout, f"{common}/{name}")
         self._protect_configuration(common, own, worktree)
-        self._protect_submodules(f"{own}/modules", 0)
+        self._protect_submodules(f"{own}/modules")
 
     def _protect_folder(self, path: str) -> None:
         """Protect a folder. A missing one is created, because only what exists can be a mount point."""
@@ -259,7 +265,7 @@ class Repositories:
             return []
         self._seen.add(path)
         is_ignored = trusted_only and paths.find(self._layout, path) is None
-        text = "" if is_ignored else paths.read_text(path)
+        text = "" if is_ignored else _read_settings(path)
         files = [(path, text)]
         for included in git_config.values(text, *_INCLUDES):
             included = self._expand(included, os.path.dirname(path))
@@ -268,6 +274,23 @@ class Repositories:
 
     def _expand(self, path: str, base: str) -> str:
         return self._home + path[1:] if path.startswith("~/") else os.path.join(base, path)
+
+
+def _read_settings(path: str) -> str:
+    return os.fsdecode(paths.read_bytes(path, git_config.MAX_SIZE))
+
+
+def _submodules(folder: str, depth: int = 0) -> list[str]:
+    """Return the repositories in a folder `modules`, each followed by those of its own submodules."""
+    if depth > _MAX_SUBMODULE_DEPTH or os.path.islink(folder):
+        return []
+    found = []
+    for entry in paths.list_folder(folder):
+        if os.path.isfile(f"{entry.path}/HEAD") and not entry.is_symlink():
+            found += [entry.path, *_submodules(f"{entry.path}/modules", depth + 1)]
+        elif entry.is_dir(follow_symlinks=False):  # a submodule's name may have slashes
+            found += _submodules(entry.path, depth + 1)
+    return found
 
 
 def _is_in_repository(path: str) -> bool:

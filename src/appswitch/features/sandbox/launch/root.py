@@ -182,7 +182,7 @@ def _read_exactly(path: str) -> str:
         libc.closing_fd(mounts.open_exactly(folder)) as parent,
         libc.closing_fd(mounts.open_in(parent, name, os.O_RDONLY)) as file,
     ):
-        return os.fsdecode(os.read(file, paths.MAX_FILE_SIZE))
+        return os.fsdecode(os.read(file, min(os.fstat(file).st_size, git_config.MAX_SIZE)))
 
 
 def _mount_of_text(private_dir: str, text: str) -> int:
