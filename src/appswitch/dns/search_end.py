@@ -9,7 +9,7 @@ has two *markers* between our domain and the host's, which only such a search re
    (`AnnouncedQueries`). Any such query may also be a lookup of the full name, so all get SERVFAIL for a while.
 
 Where the list has no markers, as in the file of a container's engine, the name's own empty answer gets the CNAME. If
-the switch's own list is too long for them, a stranger's address for such a search is replaced by SERVFAIL.
+the switch's own list is too long for them, a stranger's address for such a search is left out of the answer.
 """
 
 import struct
@@ -79,9 +79,12 @@ def short_names(name: str, domains: Sequence[str]) -> list[str]:
 
 
 def without_stranger(query: bytes, answer: bytes) -> bytes:
-    """Return a server's answer if it has no record, and otherwise SERVFAIL."""
+    """Return a server's answer if it has no record, and otherwise an empty one.
+
+    With SERVFAIL, musl would fail a lookup of the full name in the other address family too.
+    """
     _, flags, _, records, *_ = dns.HEADER.unpack_from(answer)
-    return dns.error(query, dns.SERVFAIL) if records or flags & dns.TC else answer
+    return empty_answer(query, dns.NOERROR) if records or flags & dns.TC else answer
 
 
 class AnnouncedQueries:

@@ -70,10 +70,11 @@ def warning(claims: Ungranted, claimant: Party) -> str:
     names = ", ".join(f'"{name}"' for name in claims.names)
     keys = [f"name = [{names}]"] * bool(names) + [f'ip = "{claims.address}"'] * bool(claims.address)
     user = f'"{claimant.user}"' if claimant.user else str(claimant.uid)
+    keys.append(f"by = {{ user = {user} }}")
     return (
         f"only programs of user {claimant.user or claimant.uid} can reach this one, because an outside server may have "
-        f"{' and '.join(subjects)}; to serve all users, have root add this to the policy: "
-        f"[[owner]] {', '.join(keys)}, by = {{ user = {user} }}"
+        f"{' and '.join(subjects)}; to serve all users, have root add an [[owner]] entry to the policy, with "
+        f"the lines {' and '.join(f'`{key}`' for key in keys)}"
     )
 
 

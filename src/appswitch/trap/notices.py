@@ -15,7 +15,7 @@ from functools import partial
 
 from appswitch.channel import notices
 from appswitch.linux import libc
-from appswitch.linux.isolation import namespace, untrusted
+from appswitch.linux.isolation import namespace, program_cgroup, untrusted
 from appswitch.linux.process import credentials, forked, pidfd, procfs, sandbox_parents
 from appswitch.model.apps import app_tags
 from appswitch.model.serving.wait_budget import WaitBudget
@@ -72,7 +72,7 @@ class Notices:
         """Have a line written to the stderr of the program's first process. Raises OSError."""
         uid = program.identity.uid
         with libc.closing_fd(os.pidfd_open(pid)) as process:  # the copy fails if another process has reused the pid
-            if procfs.network_namespace(pid) != namespace.of_socket(program.diag.fileno()):
+            if program_cgroup.namespace_of(pid) != namespace.of_socket(program.diag.fileno()):
                 return  # that process has exited
             user = credentials.of_thread(pid)._replace(uid=uid)
             if not (child := os.fork()):

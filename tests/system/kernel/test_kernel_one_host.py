@@ -69,6 +69,13 @@ def test_connections_cost_no_trap(host, kernel_on):
     wait_until(lambda: sum(row["transport"] == "kernel" for row in flows(host)) == 51, lambda: str(flows(host)))
 
 
+def test_a_refusal_is_explained_on_standard_error(host, kernel_on):
+    program = kernel_on(host, "bgp")
+    program("s = socket(); s.setsockopt(IPPROTO_IP, 21, 2)")
+    assert program.errno("s.listen()") == "ENOTSUP"
+    wait_until(lambda: "cannot enforce IP_MINTTL " in program.program.errors(), lambda: "the explanation")
+
+
 @pytest.mark.extended
 def test_a_listener_is_reached_at_once_and_refused_once_closed(host, kernel_on, udp_on):
     client = kernel_on(host)

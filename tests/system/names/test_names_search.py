@@ -168,3 +168,5 @@ def test_no_search_finds_a_stranger_although_a_long_list_has_no_room_for_the_mar
         found = results(host, resolver_program("glibc"), "6:db", "0:db.corp.test", "6:web", options=["--name=db"])
         assert found == ["none", f"db.corp.test {STRANGER4}", f"web.corp.test {STRANGER6}"]
         assert results(host, resolver_program("go"), "6:db", options=["--name=db"]) == ["none"]
+        found = results(host, resolver_program("musl"), "6:db", "0:db.corp.test", options=["--name=db"])
+        assert found == ["none", f"db.corp.test {STRANGER4}"]

@@ -67,7 +67,7 @@ def test_only_an_owner_gets_the_clients_of_other_users(appswitch_command, client
         assert roots[0]("[socket.gethostbyname('git.test'), rcode('cdn'), rcode('git.test.appswitch')]") == [GIT4, 3, 3]
 
         advice = [re.search(r"only programs of user .* \[\[owner]] (.*)", each.program.errors())[1] for each in mocks]
-        apply(lab[0], f"owner = [{{ {advice[0]} }}, {{ {advice[1]} }}]")
+        apply(lab[0], "".join("\n".join(["[[owner]]", *re.findall("`(.*?)`", each), ""]) for each in advice))
         for client in roots:
             wait_until(lambda client=client: reached(client) == [MOCK, MOCK], lambda: "the granted mocks")
         apply(lab[0], "default = 'group'")

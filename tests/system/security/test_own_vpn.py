@@ -153,9 +153,9 @@ def test_firewall_rules_hold_in_the_tunnel_and_refuse_the_rest(internet, actor_o
         in_namespace(program, CHAIN.format(*harmless))
         assert error_of(program) is None
         in_namespace(program, "nft flush ruleset")
-    reject = CHAIN.format("output", f"ip daddr {SITE} reject with tcp reset")
+    reject = CHAIN.format("output", f"ip daddr {SITE} reject with tcp reset; add rule inet t c tcp dport 53 drop")
     assert program(f"__import__('os').system({reject!r})") == 0
-    assert [error_of(program, each) for each in (SITE, SITE6, OTHER_SITE)] == ["EACCES"] * 3
+    assert [error_of(program, each) for each in (SITE, SITE6, OTHER_SITE)] == ["EACCES", None, None]
     assert program.errno(f"call('{RESOLVER}', 53)") == "EACCES"
     assert program.program.errors().count(REFUSED) == 1
     assert error_of(other) is None
@@ -163,6 +163,41 @@ def test_firewall_rules_hold_in_the_tunnel_and_refuse_the_rest(internet, actor_o
     assert (error_of(program), source_of(program, OTHER_SITE)) == ("ECONNREFUSED", INSIDE)
     in_namespace(program, "nft flush ruleset")
     assert error_of(program, SITE6) is None
+
+
+#: Rules for `nft`, each after its hook, or for iptables. The kernel decides whether they stop a connection to SITE.
+RULES = [
+    *(f"output ip daddr {each} drop" for each in (SITE, OTHER_SITE, "203.0.0.0/16", "203.0.113.8/29", f"!= {SITE}")),
+    *(f"output tcp dport {each} drop" for each in ("7", "8", "< 7", "<= 7", "> 7", ">= 7", "1-6", "!= 1-6", "!= 7")),
+    *(f"input {each} drop" for each in (f"ip saddr {SITE}", f"ip saddr {OTHER_SITE}", "tcp dport 22", "tcp sport 7")),
+    *(
+        f"output {each} drop"
+        for each in (f"ip6 daddr {SITE6}", "ip protocol udp", "ip daddr { 1.1.1.1, " + SITE + " }")
+    ),
+    *(f"output {each} accept; add rule inet t c drop" for each in (f"ip daddr {SITE}", "tcp dport 8", "oif lo")),
+    *(f"input ct state {each} accept; add rule inet t c drop" for each in ("established,related", "new")),
+    *(f"iptables-nft -A OUTPUT -d {each} -p tcp --dport 7 -j REJECT" for each in (SITE, OTHER_SITE)),
+    "iptables-nft -t nat -A POSTROUTING -s 10.8.0.0/24 -j MASQUERADE",
+    "iptables-nft -t nat -A PREROUTING -p tcp -j REDIRECT --to-ports 9",
+    "iptables-nft -t nat -A OUTPUT -p tcp -j REDIRECT --to-ports 9",
+]
+
+
+def test_exactly_the_connections_that_a_rule_would_stop_are_refused(internet, actor_on, add_tunnel):
+    need("iptables")
+    tunnelled, program = (actor_on(internet[0]) for _ in range(2))
+    add_tunnel(tunnelled, SITE)
+    natively, refused = [], []
+    for each in RULES:
+        script = each if each.startswith("iptables") else CHAIN.format(*each.split(" ", 1))
+        for actor in (tunnelled, program):
+            in_namespace(actor, f"nft flush ruleset; {script}")
+        refused += [each] * (error_of(program) is not None)
+        timeout = 0.05 if each in refused else DEADLINE  # a dropped packet gives no event
+        tunnelled(f"s = socket(); s.settimeout({timeout}); code = s.connect_ex(('{SITE}', 7)); s.close()")
+        natively += [each] * (tunnelled("code") != 0)
+    assert refused == natively
+    assert 10 < len(refused) < len(RULES) - 10
 
 
 def test_a_user_who_is_root_in_the_namespace_keeps_the_rules_too(appswitch_command, python, far_canary):

@@ -42,8 +42,13 @@ class Additions(NamedTuple):
     devices: frozenset[int] = frozenset()
     #: The address families in which a destination may have another route than the switch's.
     routed: frozenset[int] = frozenset()
-    #: Those in which a firewall rule or an IPsec policy may act on TCP.
-    filtered: frozenset[int] = frozenset()
+    #: The firewall's chains that may act on TCP. With an IPsec policy, they act on all of it.
+    chains: tuple[tcp_rules.Chain, ...] = ()
+
+    @property
+    def filtered(self) -> frozenset[int]:
+        """The address families of the `chains`."""
+        return frozenset(chain.family for chain in self.chains)
 
 
 NOTHING_ADDED = Additions()
@@ -82,7 +87,8 @@ class AdditionsWatch:
         self.take_reports()
         if self.known is None:
             read = other_namespace.call_beside(self._beside.fileno(), self._read)
-            self.known = Additions(*map(frozenset, json.loads(read.data)))
+            devices, routed, chains = json.loads(read.data)
+            self.known = Additions(frozenset(devices), frozenset(routed), tuple(map(tcp_rules.Chain.from_json, chains)))
         return self.known
 
     def route(self, query: RouteQuery) -> FoundRoute:
@@ -110,13 +116,13 @@ class AdditionsWatch:
     def _read(self) -> ChildResult:
         devices = self._added_devices()
         routed = set(_FAMILIES) if devices else _families_with_rules()
-        filtered: set[int] = set()
+        chains: list[tcp_rules.Chain] = []
         if not self._is_container:
             routed |= traffic_rules.rerouted_families()
-            filtered = tcp_rules.affected_families()
+            chains = tcp_rules.acting_chains()
         if socket.AF_INET in routed and _has_ipsec_policies():
-            filtered = set(_FAMILIES)
-        return ChildResult(json.dumps([devices, list(routed), list(filtered)]).encode())
+            chains = tcp_rules.dropping_all()
+        return ChildResult(json.dumps([devices, list(routed), chains]).encode())
 
     def _added_devices(self) -> list[int]:
         switchs = 0

@@ -9,6 +9,7 @@ import os
 import socket
 from socket import IPPROTO_TCP, SOL_SOCKET
 
+from appswitch.linux.firewall import tcp_rules
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network.route_lookup import RouteQuery
 from appswitch.linux.sockets import sockaddr
@@ -27,9 +28,9 @@ from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import Connect, detach
 
 _REFUSED = (
-    "this program has added firewall rules or IPsec policies, which the switch cannot apply to its TCP connections to "
-    "the outside, so those are refused unless a device of its own carries them: remove the rules, and restrict the "
-    "program with --egress-allow or a policy instead"
+    "this program has added firewall rules or IPsec policies that the switch cannot apply, so its TCP connections to "
+    "the outside and to DNS servers are refused if those might match, unless a device of its own carries them: accept "
+    "such a destination first by its address, or remove the rules and use --egress-allow or a policy instead"
 )
 
 
@@ -37,11 +38,14 @@ def way_for(connect: Connect, destination: bytes, port: int) -> Way | Refuse:
     """Return the way to an outside address, and tell the user of a refusal for firewall rules. Raises OSError."""
     worker, program = connect.worker, connect.program
     added = worker.own_networks.additions(program)
-    if not (added.routed or added.filtered) or is_loopback(destination) or is_any(destination):
+    if not (added.routed or added.chains) or is_loopback(destination) or is_any(destination):
         return Way.SWITCH
     query = _query(connect, destination, port)
     route = worker.own_networks.route(program, query) if query.family in added.routed else None
-    is_filtered = query.family in added.filtered
+    own_port = connect.bound_port if isinstance(connect, Attempt) else 0
+    is_filtered = tcp_rules.may_act(
+        added.chains, tcp_rules.Connection(destination.removeprefix(MAPPED), port, own_port)
+    )
     way = own_network.choose(route, added.devices, is_filtered=is_filtered)
     if way is Way.TUNNEL and not _has_own_socket(connect) and (is_filtered or program.network.is_filtered()):
         way = OWN_RULES  # they would see a socket of the switch
