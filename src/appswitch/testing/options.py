@@ -65,6 +65,7 @@ class RunOptions(TypedDict, total=False):
     hide: Paths
     home: StrPath
     leftovers: Literal["auto", "stop", "keep"]
+    share_processes: bool
     pass_env: Texts
     env_prefix: str
     workdir: StrPath

@@ -50,7 +50,11 @@ def test_short_and_full_names_keep_their_meanings(docker, resolver_program, opti
     options += f" --dns {UPSTREAM} --dns-search corp.test -v {resolver_program(library)}:/bin/look-up"
     found = docker.sh(f"{RUN} --rm {options} {BOX} look-up 0:db" + " 6:db 6:db.corp.test" * 20).splitlines()
     assert found[0] in (f"db {DB}", f"db.appswitch {DB}")
-    assert found[1:] == ["none", f"db.corp.test {STRANGER}"] * 20
+    if library in ("glibc", "musl"):
+        assert found[1:] == ["none", f"db.corp.test {STRANGER}"] * 20
+    else:  # their next step looks like a lookup of the full name, so both may fail
+        assert not [result for result in found[1::2] if STRANGER in result]
+        assert {result for result in found[2::2] if STRANGER in result} <= {f"db.corp.test {STRANGER}"}
 
 
 @pytest.mark.parametrize("options", [LABELLED, "--network front"])

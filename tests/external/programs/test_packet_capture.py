@@ -90,4 +90,4 @@ def test_what_ss_and_nmap_show(world):
     assert OUTSIDE in host.namespace.do("ss", "-Htn")
 
     scan = host.check([need("nmap"), "--unprivileged", "-p", "53,79,80", "web"], status=0).stdout
-    assert re.findall(r"(\d+)/tcp +open", scan) == ["53", "80"]
+    assert re.findall(r"(\d+)/tcp +open", scan) == ["80"]

@@ -12,6 +12,7 @@ import pytest
 
 from appswitch.control import wire
 from appswitch.linux.arch import NUMBERS
+from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import pidfd
 from support import modes
 from support.modes import Person
@@ -117,15 +118,26 @@ def test_no_client_can_supply_a_tracers_link(switch: GeneratorSwitch, attach: tu
     assert "descriptors are malformed" in attempt(switch, {}, message, fds)
 
 
+def control_socket_of(program, switch):
+    """Have the program connect with a socket of the switch's network, since one of its own would be refused at once."""
+    with other_namespace.of_process(min(switch.processes())):
+        sock = socket.socket(socket.AF_UNIX)
+    sock.settimeout(DEADLINE)
+    program("left, right = socketpair()")
+    with socket.socket(fileno=pidfd.copy_of(program.pid, program("left.fileno()"))) as left:
+        socket.send_fds(left, [b"?"], [sock.fileno()])
+    program("control = socket(fileno=__import__('socket').recv_fds(right, 1, 1)[1][0])")
+    program(f"control.connect({str(switch.run_dir / 'control.sock')!r})")
+    return sock
+
+
 def test_a_program_cannot_take_another_identity(
     switch: GeneratorSwitch, own_actor: Actors, attach: tuple[dict[str, Any], list[int]]
 ) -> None:
     """Not even from namespaces of its own, where `run` would not notice that it is under AppSwitch."""
     program = own_actor(options=["--generator", "seccomp", "--egress", "deny"])
-    program(f"control = socket(AF_UNIX); control.connect({str(switch.run_dir / 'control.sock')!r})")
-    assert program("result_of(libc.unshare(0x10000000 | 0x40000000))") == "ok"  # CLONE_NEWUSER, CLONE_NEWNET
-    with socket.socket(fileno=pidfd.copy_of(program.pid, program("control.fileno()"))) as sock:
-        sock.settimeout(DEADLINE)
+    with control_socket_of(program, switch) as sock:
+        assert program("result_of(libc.unshare(0x10000000 | 0x40000000))") == "ok"  # CLONE_NEWUSER, CLONE_NEWNET
         wire.send(sock, {"op": "register", "options": {"generator": "ptrace"}})
         assert wire.receive(sock)["ok"]
         wire.send(sock, *attach)
@@ -144,8 +156,7 @@ def test_a_program_of_the_kernel_generator_cannot_either(
         switch.up("--socket-mode", "0666")
         with actors_of(switch, actor_file, python) as start:
             program = start()
-            program(f"control = socket(AF_UNIX); control.connect({str(switch.run_dir / 'control.sock')!r})")
-            with socket.socket(fileno=pidfd.copy_of(program.pid, program("control.fileno()"))) as sock:
+            with control_socket_of(program, switch) as sock:
                 wire.send(sock, {"op": "register", "options": {"generator": "ptrace"}})
                 assert wire.receive(sock)["ok"]
                 wire.send(sock, *attach)

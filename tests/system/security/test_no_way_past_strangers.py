@@ -208,8 +208,8 @@ from appswitch.launch import confine as launching
 
 confine = launching.confine
 
-def swapped(*arguments):
-    handover = confine(*arguments)
+def swapped(*arguments, **keywords):
+    handover = confine(*arguments, **keywords)
     handover.fds[1] = os.open("/dev/zero", os.O_RDWR)
     return handover
 

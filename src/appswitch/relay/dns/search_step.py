@@ -61,6 +61,8 @@ class SearchEnd:
             is_ours = self._empty_answer_code(query, short) is not None
             return partial(self._announce, query, [f"{short}.{domain}" for domain in outside]) if is_ours else None
         for short in search_end.short_names(name, outside):
+            if self._announced.is_due(_key(query, short), self._now()):  # Go searches on after the full name's failure
+                return partial(self._fail, query)
             if self._empty_answer_code(query, short) is None:
                 continue
             if self._announced.is_due(_key(query, name), self._now()):

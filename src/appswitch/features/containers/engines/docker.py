@@ -6,6 +6,7 @@ import re
 import socket
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -163,19 +164,21 @@ def _folder_named(containers: Path, name: str) -> Path:
 
 
 def _image_labels(folder: Path, bundle: Path, container: Document, labels: Document) -> Document | None:
-    """Return the container's labels that its image has too, or None if the image could never be read."""
+    """Return the image's labels that the container has or clears, or None if the image could never be read."""
     if not labels:
         return {}
+    read = partial(_read_image_labels, folder.parents[1], bundle, container, labels)
     # The saved answer comes first, because a part of the image, such as one platform, may have been removed since.
     if (saved := saved_labels.load(folder)) is not None:
-        return saved
-    if (found := _read_image_labels(folder.parents[1], bundle, container, labels)) is not None:
+        may_lack_cleared = any(not value and key.startswith("appswitch.") for key, value in labels.items())
+        return (read() or {}) | saved if may_lack_cleared else saved  # 0.9.0 has not saved those
+    if (found := read()) is not None:
         saved_labels.save(folder, found)
     return found
 
 
 def _read_image_labels(data_root: Path, bundle: Path, container: Document, labels: Document) -> Document | None:
-    """Return the container's labels that its image has too, or None if the image cannot be read."""
+    """Return the image's labels that the container has or clears, or None if the image cannot be read."""
     image_database = data_root / "image" / container["Driver"] / "imagedb/content"
     if (config := image_database / container["Image"].replace(":", "/")).exists():  # the classic image store
         return images.labels([config], labels)

@@ -17,7 +17,7 @@ _DIGEST = re.compile(r"[a-z0-9]+:[0-9a-f]+")
 
 
 def labels(configs: Iterable[Path], container_values: Mapping[str, str]) -> dict[str, str] | None:
-    """Return the container's labels that one of these image configurations has too, or None if they are unreadable."""
+    """Return the labels of these configurations that the container has or clears, or None if they are unreadable."""
     try:
         images = [_load_json(path) for path in configs]
     except OSError, ValueError, RecursionError:
@@ -28,7 +28,7 @@ def labels(configs: Iterable[Path], container_values: Mapping[str, str]) -> dict
 
 
 def manifest_annotations(manifest: Path, container_values: Mapping[str, str]) -> dict[str, str]:
-    """Return the container's annotations that the manifest has too. Raises OSError or ValueError."""
+    """Return the manifest's annotations that the container has or clears. Raises OSError or ValueError."""
     return _shared_pairs(_field_values(_load_json(manifest), "annotations"), container_values)
 
 
@@ -64,6 +64,6 @@ def _field_values(document: Any, name: str, kind: type = tuple) -> list[Any]:
 
 
 def _shared_pairs(objects: Iterable[_Object], container_values: Mapping[str, str]) -> dict[str, str]:
-    """Return the pairs that the container has too. Like Go, replace lone surrogates with U+FFFD."""
+    """Return the pairs that the container has or clears. Like Go, replace lone surrogates with U+FFFD."""
     pairs = ([_LONE_SURROGATE.sub("\ufffd", str(text)) for text in pair] for each in objects for pair in each)
-    return {key: value for key, value in pairs if container_values.get(key) == value}
+    return {key: value for key, value in pairs if container_values.get(key) in (value, "")}

@@ -50,12 +50,13 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
     if record is None:
         raise Refusal(f"Podman's record of this container is not in {store}: run it without --transient-store")
     image = store.with_name(store.name.replace("-containers", "-images")) / record.get("image", "")
+    cleared = {}
     if record.get("image") and options.appswitch_keys(annotations):
-        _check_annotations(image / "manifest", annotations)
+        cleared = _cleared_annotations(image / "manifest", annotations)
     basic_facts = Facts(record["names"][0], annotations, folder=str(store / container / "userdata"), engine="podman")
     if (config := _read_config(store.parent, container)) is None:
         if annotations.get("io.container.manager") == "cri-o":  # CRI-O has the same storage, but no database
-            return basic_facts
+            return replace(basic_facts, image_labels=cleared or None)
         raise Refusal(
             f"the container's labels cannot be read, because {store.parent} has no database of Podman's in a known "
             "format, or Python lacks sqlite3: remove static_dir from containers.conf, upgrade AppSwitch, or run the "
@@ -64,6 +65,7 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
     labels = config.get("labels") or {}
     # containers-storage names a file by its key in base64.
     image_config = image / ("=" + base64.b64encode(f"sha256:{image.name}".encode()).decode())
+    image_labels = images.labels([image_config], labels) if record.get("image") else {}
     # Networks and published ports belong to the container whose network it joins, if any.
     network_owner = _network_owner(store.parent, config)
     attached = _attached_networks(network_owner)
@@ -75,7 +77,7 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
         upstreams=network_owner.get("dnsServer") or (),
         extra_hosts=list(_extra_hosts(network_owner)),
         names=list(_names(network_owner, [network.name for network in attached if network.dns])),
-        image_labels=images.labels([image_config], labels) if record.get("image") else {},
+        image_labels=None if image_labels is None else cleared | image_labels,
         published=list(_published_ports(network_owner)),
         internal=bool(attached) and all(network.internal for network in attached),
         engine_dns=any(network.dns for network in attached),
@@ -104,18 +106,19 @@ def _attached_networks(config: Document) -> list[PodmanNetwork]:
     return [known.get(name, PodmanNetwork(name, "")) for name in names]
 
 
-def _check_annotations(manifest: Path, annotations: Document) -> None:
-    """Raise Refusal if an appswitch.* annotation comes from the image."""
+def _cleared_annotations(manifest: Path, annotations: Document) -> dict[str, str]:
+    """Return the image's annotations that the container clears. Raises Refusal if it has one of appswitch.* too."""
     try:
         image_annotations = images.manifest_annotations(manifest, annotations)
     except ValueError:
         raise Refusal("the image's manifest is not UTF-8, so its annotations cannot be read: build it again") from None
-    for key, value in image_annotations.items():
-        if value and options.appswitch_keys({key: ""}):
+    for key in image_annotations:
+        if annotations[key] and options.appswitch_keys({key: ""}):
             raise Refusal(
                 f"the image has the annotation {key[:80]}, and an image may not choose its identity: "
                 f"give another value, or none with --annotation {key[:80]}="
             )
+    return {key: value for key, value in image_annotations.items() if not annotations[key]}
 
 
 def _read_config(root: Path, container: str) -> Document | None:
