@@ -36,7 +36,6 @@ from appswitch.testing.options import (
     Texts,
     appswitch_command,
     flags,
-    has_ignored_allow_list,
     with_name,
 )
 from appswitch.testing.process import ProcessSpec, RunningProgram, Stream, now
@@ -407,9 +406,6 @@ class Network:
             raise TypeError('a command is a list of arguments, such as ["sh", "-c", "echo hello"]')
         words = [os.fspath(word) for word in args]
         options = with_name(self._defaults | options if with_defaults else options)
-        if has_ignored_allow_list(options):
-            message = 'an empty egress_allow means no allow list: write egress_allow="none" to allow nothing'
-            warnings.warn(message, RuntimeWarning, stacklevel=3)
         argv = [*appswitch_command(), "run", *flags(options), "--", *words]
         try:
             name = check_name(options["name"])

@@ -22,8 +22,7 @@ class RunOptions(TypedDict, total=False):
     Each keyword stands for the option of the same name, so `wait_for` is `--wait-for`. An option that can be repeated
     takes a list. A duration takes a number of seconds, or text such as `"2m"`.
 
-    An empty list leaves the option out. `egress_allow=[]` therefore restricts nothing, and gives a `RuntimeWarning`.
-    To allow nothing, write `egress_allow="none"`.
+    An empty list leaves the option out, except that `egress_allow=[]` allows nothing outside.
     """
 
     name: str
@@ -86,12 +85,6 @@ def with_name(options: RunOptions) -> RunOptions:
     return {"exclusive_ports": True, **options, "name": DEFAULT_NAME}
 
 
-def has_ignored_allow_list(options: RunOptions) -> bool:
-    """Return whether `egress_allow` is a list that gives no flag, and so restricts nothing."""
-    entries = options.get("egress_allow")
-    return isinstance(entries, Sequence) and not flags({"egress_allow": entries})
-
-
 def flags(options: Mapping[str, object]) -> list[str]:
     """Return the flags of `run` for these options. Raises TypeError for an unknown one."""
     words = []
@@ -101,7 +94,10 @@ def flags(options: Mapping[str, object]) -> list[str]:
             advice = f"did you mean {similar[0]!r}?" if similar else "see `appswitch run --help`"
             raise TypeError(f"unknown option {key!r}: {advice}")
         flag = "--" + key.replace("_", "-")
-        for item in value if isinstance(value, Sequence) and not isinstance(value, str) else [value]:
+        items = value if isinstance(value, Sequence) and not isinstance(value, str) else [value]
+        if key == "egress_allow" and items is value:
+            items = [item for item in items if item is not None and item is not False] or ["none"]
+        for item in items:
             if item is True:
                 words.append(flag)
             elif item is not False and item is not None:

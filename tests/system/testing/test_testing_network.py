@@ -277,9 +277,7 @@ def test_nothing_stays_after_the_owner_is_killed(new_switch: Callable[..., Switc
 
 
 @pytest.mark.security
-def test_an_empty_allow_list_is_no_list_and_warns_at_the_call(network: Network) -> None:
-    with pytest.warns(RuntimeWarning, match='write egress_allow="none"') as caught:
-        network.start(["sleep", "600"], name="unlisted", ready="start", egress_allow=[])
-    assert [warning.filename for warning in caught] == [__file__]
-    [row] = client.request(RunDir(network.run_dir), GetAllowLists(target="unlisted"))["result"]
-    assert row["entries"] is None
+def test_an_empty_allow_list_allows_nothing(network: Network) -> None:
+    network.start(["sleep", "600"], name="closed", ready="start", egress_allow=[])
+    [row] = client.request(RunDir(network.run_dir), GetAllowLists(target="closed"))["result"]
+    assert row["entries"] == []
