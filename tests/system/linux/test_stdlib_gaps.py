@@ -21,8 +21,7 @@ pytestmark = pytest.mark.slow
 ALWAYS_PRESENT = {
     "fcntl": """
         F_DUPFD_CLOEXEC F_GETFL F_GETOWN F_RDLCK F_SETFL F_SETPIPE_SZ F_UNLCK F_WRLCK LOCK_EX LOCK_NB LOCK_SH
-        fcntl flock ioctl
-        lockf
+        F_SETOWN F_SETSIG fcntl flock ioctl lockf
     """,
     "mmap": "MAP_PRIVATE PAGESIZE PROT_READ mmap",
     "os": """
@@ -42,6 +41,8 @@ ALWAYS_PRESENT = {
         waitstatus_to_exitcode write writev readv preadv major EFD_SEMAPHORE
         setns unshare CLONE_FILES CLONE_NEWIPC CLONE_NEWNET CLONE_NEWNS CLONE_NEWUSER CLONE_NEWUTS
         timerfd_create timerfd_settime TFD_CLOEXEC TFD_NONBLOCK
+        CLONE_NEWPID O_ASYNC ST_NOATIME ST_RELATIME WCONTINUED WIFCONTINUED WIFEXITED WUNTRACED get_inheritable getpgid
+        setpgid tcsetpgrp
     """,
     "resource": (
         "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_MEMLOCK RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit"
@@ -55,7 +56,7 @@ ALWAYS_PRESENT = {
         SIGQUIT SIGSEGV SIGSYS SIGTERM SIGTRAP SIGTSTP SIGTTIN SIGURG SIGUSR1 SIGUSR2 SIGVTALRM SIGWINCH SIGXFSZ
         SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler getsignal
         pthread_kill pthread_sigmask raise_signal set_wakeup_fd setitimer siginterrupt signal sigwait strsignal
-        valid_signals
+        valid_signals SIGSTOP SIGTTOU sigpending sigtimedwait
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE
@@ -71,7 +72,10 @@ ALWAYS_PRESENT = {
         getaddrinfo gethostname has_dualstack_ipv6 htons if_indextoname if_nameindex if_nametoindex inet_aton inet_ntoa
         inet_ntop CMSG_LEN SCM_CREDENTIALS inet_pton recv_fds send_fds sethostname socket socketpair TCP_SYNCNT
     """,
-    "termios": "FIONREAD ICANON TCSAFLUSH error tcgetattr tcsetattr tcsetwinsize",
+    "termios": """
+        FIONREAD ICANON OPOST TCSADRAIN TCSAFLUSH TCSANOW TIOCGWINSZ TIOCSCTTY TIOCSWINSZ VEOF VINTR VQUIT VSUSP error
+        tcgetattr tcsetattr tcsetwinsize
+    """,
     "time": """
         CLOCK_BOOTTIME CLOCK_MONOTONIC clock_gettime clock_gettime_ns monotonic monotonic_ns process_time sleep
         strftime thread_time time
