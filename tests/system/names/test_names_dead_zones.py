@@ -14,8 +14,9 @@ PRIVATE = "10.0.0.5"
 
 
 class InternetWithDeadZone(Internet):
-    def _answer(self, query):
-        return b"" if b"\4dead\4test" in query else super()._answer(query)  # the relay ignores an empty datagram
+    def _answer(self, query, records):
+        is_dead = b"\4dead\4test" in query
+        return b"" if is_dead else super()._answer(query, records)  # the relay ignores an empty datagram
 
 
 def test_a_programs_queries_for_a_dead_zone_delay_none_of_its_others(appswitch_command, python, public):

@@ -47,7 +47,7 @@ NOT_SET = {
     IPPROTO_IPV6: set(),
 }
 NOT_ASKED = {
-    SOL_SOCKET: {26, 28, 51, 52},
+    SOL_SOCKET: {26, 28, 50, 51, 52},  # a filter of eBPF is always refused
     IPPROTO_TCP: {19, 20, 21, 22, 29, 35, 38, 39, 40, 41, 42, 43},
     IPPROTO_IP: {8, 11, 41},  # PKTINFO, RECVERR (differential/known.toml), MSFILTER
     IPPROTO_IPV6: {25, 32, 48, 49},  # RECVERR, FLOWLABEL_MGR, MSFILTER, RECVPKTINFO
