@@ -46,7 +46,7 @@ _EPHEMERAL_PORT = 49152
 _MAX_STEPS = 1000
 
 
-class Comparison(NamedTuple):
+class PacketTest(NamedTuple):
     """Holds if `size` bytes of a `place`, taken as a big-endian number and masked, are from `low` to `high`."""
 
     place: str
@@ -58,10 +58,10 @@ class Comparison(NamedTuple):
     is_negated: bool = False
 
 
-class Rule(NamedTuple):
+class FirewallRule(NamedTuple):
     """Accepts the packets for which its comparisons hold, or else may drop, change or redirect them."""
 
-    comparisons: list[Comparison]
+    comparisons: list[PacketTest]
     accepts: bool
 
 
@@ -71,17 +71,19 @@ class Chain(NamedTuple):
     family: int
     sees_replies: bool
     sees_state: bool
-    rules: list[Rule]
+    rules: list[FirewallRule]
     drops_by_default: bool
 
     @classmethod
     def from_json(cls, fields: list[Any]) -> Chain:
         chain = cls(*fields)
-        rules = [Rule([Comparison(*each) for each in comparisons], accepts) for comparisons, accepts in chain.rules]
+        rules = [
+            FirewallRule([PacketTest(*each) for each in comparisons], accepts) for comparisons, accepts in chain.rules
+        ]
         return chain._replace(rules=rules)
 
 
-class Connection(NamedTuple):
+class OutgoingConnection(NamedTuple):
     """An outgoing connection. `address` has 4 or 16 bytes, and `own_port` is 0 if its socket is not bound."""
 
     address: bytes
@@ -102,13 +104,13 @@ def acting_chains() -> list[Chain]:
     return chains if steps <= _MAX_STEPS else dropping_all()
 
 
-def may_act(chains: Iterable[Chain], connection: Connection) -> bool:
+def may_act(chains: Iterable[Chain], connection: OutgoingConnection) -> bool:
     """Return whether a rule may drop, change or redirect a packet of this connection."""
     family = socket.AF_INET if len(connection.address) == 4 else socket.AF_INET6
     return any(_chain_may_act(chain, connection) for chain in chains if chain.family == family)
 
 
-def _chain_may_act(chain: Chain, connection: Connection | None) -> bool:
+def _chain_may_act(chain: Chain, connection: OutgoingConnection | None) -> bool:
     known = _known_bytes(chain, connection)
     for rule in chain.rules:
         results = [_holds(comparison, known) for comparison in rule.comparisons]
@@ -119,7 +121,7 @@ def _chain_may_act(chain: Chain, connection: Connection | None) -> bool:
     return chain.drops_by_default
 
 
-def _known_bytes(chain: Chain, connection: Connection | None) -> list[tuple[str, int, bytes]]:
+def _known_bytes(chain: Chain, connection: OutgoingConnection | None) -> list[tuple[str, int, bytes]]:
     """Return what each of the connection's packets has in this chain, as places with an offset and the bytes there."""
     known = [(_FAMILY, 0, bytes([chain.family])), (_PROTOCOL, 0, bytes([socket.IPPROTO_TCP]))]
     if chain.family == socket.AF_INET:
@@ -134,7 +136,7 @@ def _known_bytes(chain: Chain, connection: Connection | None) -> list[tuple[str,
     return known
 
 
-def _holds(comparison: Comparison, known: list[tuple[str, int, bytes]]) -> bool | None:
+def _holds(comparison: PacketTest, known: list[tuple[str, int, bytes]]) -> bool | None:
     """Return None if the result is unknown."""
     for place, offset, data in known:
         start = comparison.offset - offset
@@ -146,7 +148,7 @@ def _holds(comparison: Comparison, known: list[tuple[str, int, bytes]]) -> bool 
 
 # Reading the kernel's rules.
 
-_UNKNOWN = Comparison("", 0, 0)
+_UNKNOWN = PacketTest("", 0, 0)
 
 
 def _read(chain: BaseChain) -> list[Chain]:
@@ -162,17 +164,17 @@ def _read(chain: BaseChain) -> list[Chain]:
     return [Chain(family, sees_replies, sees_state, rules, chain.drops_by_default) for family in families]
 
 
-def _read_rule(expressions: list[Expression]) -> Rule | None:
+def _read_rule(expressions: list[Expression]) -> FirewallRule | None:
     """Return None for a rule that is harmless for every packet."""
-    comparisons: list[Comparison] = []
+    comparisons: list[PacketTest] = []
     register, loaded = b"", _UNKNOWN  # only the register that was written last is followed
     for name, fields in expressions:
         if name == b"immediate\0" and fields[1] == _ZERO:  # the register of the verdict
-            return Rule(comparisons, accepts=nftables.nested(fields[2]) == _ACCEPT)
+            return FirewallRule(comparisons, accepts=nftables.nested(fields[2]) == _ACCEPT)
         if _changes_only_source(name, fields):
             return None
         if name != b"immediate\0" and (name not in _LOOKING or _LOOKING[name] in fields):
-            return Rule(comparisons, accepts=False)
+            return FirewallRule(comparisons, accepts=False)
         if name in (b"cmp\0", b"range\0"):
             comparisons.append(_compared(loaded, name, fields) if fields[1] == register else _UNKNOWN)
         elif name in (b"limit\0", b"lookup\0", b"match\0"):
@@ -191,21 +193,21 @@ def _changes_only_source(name: bytes, fields: dict[int, bytes]) -> bool:
     return is_iptables or name == b"masq\0" or (name == b"nat\0" and fields[1] == _ZERO)
 
 
-def _loaded(name: bytes, fields: dict[int, bytes]) -> Comparison:
+def _loaded(name: bytes, fields: dict[int, bytes]) -> PacketTest:
     if name not in (b"ct\0", b"meta\0", b"payload\0"):
         return _UNKNOWN
     offset = int.from_bytes(fields[3]) if name == b"payload\0" else 0
-    return Comparison(f"{name[:-1].decode()} {int.from_bytes(fields[2])}", offset, 0)
+    return PacketTest(f"{name[:-1].decode()} {int.from_bytes(fields[2])}", offset, 0)
 
 
-def _masked(loaded: Comparison, fields: dict[int, bytes]) -> Comparison:
+def _masked(loaded: PacketTest, fields: dict[int, bytes]) -> PacketTest:
     if loaded.size or fields.get(6, _ZERO) != _ZERO or any(_data(fields[5])):  # a second mask, a shift or an XOR
         return _UNKNOWN
     mask = _data(fields[4])
     return loaded._replace(size=len(mask), mask=int.from_bytes(mask))
 
 
-def _compared(loaded: Comparison, name: bytes, fields: dict[int, bytes]) -> Comparison:
+def _compared(loaded: PacketTest, name: bytes, fields: dict[int, bytes]) -> PacketTest:
     operator, data = int.from_bytes(fields[2]), _data(fields[3])
     if loaded.size not in (0, len(data)):
         return _UNKNOWN

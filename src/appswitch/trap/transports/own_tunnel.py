@@ -44,7 +44,7 @@ def way_for(connect: Connect, destination: bytes, port: int) -> Way | Refuse:
     route = worker.own_networks.route(program, query) if query.family in added.routed else None
     own_port = connect.bound_port if isinstance(connect, Attempt) else 0
     is_filtered = tcp_rules.may_act(
-        added.chains, tcp_rules.Connection(destination.removeprefix(MAPPED), port, own_port)
+        added.chains, tcp_rules.OutgoingConnection(destination.removeprefix(MAPPED), port, own_port)
     )
     way = own_network.choose(route, added.devices, is_filtered=is_filtered)
     if way is Way.TUNNEL and not _has_own_socket(connect) and (is_filtered or program.network.is_filtered()):
