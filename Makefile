@@ -138,7 +138,7 @@ demo: packages-for-demo venv
 	@$(VENV_PYTHON) tools/demo.py
 
 # Show one application over three hosts (as root).
-demo-cluster: venv
+demo-cluster: dev
 	@tools/debian-packages.sh curl iproute2 redis-server >/dev/null
 	@$(VENV_PYTHON) tools/demo_cluster.py
 
