@@ -62,7 +62,7 @@ class Creation:
 
     def __init__(self, settings: DockerSettings, lookups: EngineLookups) -> None:
         self._settings = settings
-        self._names = Names(settings.owner)
+        self._names = Names.of(settings)
         self._lookups = lookups
         self.warnings: list[str] = []
         self.new_volumes: list[Document] = []

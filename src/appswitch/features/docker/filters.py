@@ -37,7 +37,7 @@ def has_project(filters: Filters) -> bool:
 
 def with_real_project(filters: Filters, names: Names) -> Filters:
     def real(label: str) -> str:
-        return _PROJECT + names.real(label.removeprefix(_PROJECT)) if label.startswith(_PROJECT) else label
+        return _PROJECT + names.real_project(label.removeprefix(_PROJECT)) if label.startswith(_PROJECT) else label
 
     return filters | {key: list(map(real, filters[key])) for key in (_LABEL, _NOT_LABEL) if key in filters}
 
@@ -71,9 +71,9 @@ def matches_ports(selection: Filters, rows: Sequence[Document]) -> bool:
 def for_prune(filters: Filters, names: Names) -> list[Filters]:
     """Return the filters of the prunes that together remove what the copy lists. Raises DockerError."""
     filters = with_real_project(filters, names)
-    own = filters | {_LABEL: [*filters.get(_LABEL, ()), f"{OWNER_LABEL}={names.owner}"]}
+    own = [filters | {_LABEL: [*filters.get(_LABEL, ()), selector]} for selector in names.selectors]
     if names.is_separate:
-        return [own]
+        return own
     if _NOT_LABEL in filters:  # the engine spares only what has all labels of this filter
         raise DockerError("with the filter label!, a prune cannot spare the other copies: use label instead")
-    return [own, filters | {_NOT_LABEL: [OWNER_LABEL]}]
+    return [*own, filters | {_NOT_LABEL: [OWNER_LABEL]}]

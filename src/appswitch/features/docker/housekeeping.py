@@ -19,7 +19,6 @@ from appswitch.features.docker.names import (
     Names,
     labels_of,
     name_of,
-    owner_of,
 )
 from appswitch.features.docker.settings import DockerSettings, Document
 
@@ -29,9 +28,11 @@ _RUNNING_STATES = ("running", "paused", "restarting")
 
 def stop_containers(settings: DockerSettings, timeout: float | None) -> list[str]:
     """Stop the containers that a copy has started, and return their names. Without `timeout`, each has its own."""
-    names, known = Names(settings.owner), usage.read(settings)
+    names, known = Names.of(settings), usage.read(settings)
     rows = DockerEngine(settings.engine, contexts.TIMEOUT).list(CONTAINERS)
-    own = [row for row in rows if (owner_of(row) == names.owner if names.is_separate else row["Id"] in known.started)]
+    own = [
+        row for row in rows if (names.owner_of(row) == names.owner if names.is_separate else row["Id"] in known.started)
+    ]
     running = [row for row in own if row["State"] in _RUNNING_STATES]
 
     def stop(row: Document) -> None:
@@ -72,17 +73,17 @@ def first_warnings(settings: DockerSettings, folders: Collection[str]) -> list[s
 
     Compose names a project after its folder by default, so the names of `folders` tell which projects are meant.
     """
-    engine, names = DockerEngine(settings.engine, contexts.TIMEOUT), Names(settings.owner)
+    engine, names = DockerEngine(settings.engine, contexts.TIMEOUT), Names.of(settings)
     projects = {re.sub(r"[^a-z0-9_-]", "", os.path.basename(folder).lower()).lstrip("_-") for folder in folders}
     containers = engine.list(CONTAINERS)
     if not names.is_separate:
         namesakes = (row for row in containers if labels_of(row).get(PROJECT_LABEL) in projects)
         return list(dict.fromkeys(filter(None, (usage.sharing_warning(row, settings.root) for row in namesakes))))
     volumes = engine.list(VOLUMES)
-    if any(owner_of(row) == names.owner for row in (*containers, *volumes)):
+    if any(names.owner_of(row) == names.owner for row in (*containers, *volumes)):
         return []
-    earlier = [row for row in containers if usage.is_earlier(row, settings.root)]
-    earlier += [row for row in volumes if not owner_of(row) and labels_of(row).get(PROJECT_LABEL) in projects]
+    earlier = [row for row in containers if not names.owner_of(row) and usage.is_from_checkout(row, settings.root)]
+    earlier += [row for row in volumes if not names.owner_of(row) and labels_of(row).get(PROJECT_LABEL) in projects]
     if not earlier:
         return []
     return [

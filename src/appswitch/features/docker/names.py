@@ -1,10 +1,10 @@
 """Decides whose a container, volume or network is, and translates its name. This module does no I/O."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.features.docker.settings import Document
+from appswitch.features.docker.settings import DockerSettings, Document
 
 CONTAINERS, VOLUMES, NETWORKS = KINDS = "containers", "volumes", "networks"
 PROJECT_LABEL = "com.docker.compose.project"
@@ -18,6 +18,8 @@ OWN_LABELS = (OWNER_LABEL, PORTS_LABEL, GATEWAY_LABEL)
 BUILT_IN_NETWORKS = ("bridge", "host", "none", "default")
 
 _MAIN = "main."
+#: Stands for the owner of what another copy has kept.
+_ANOTHER_COPY = "another"
 _SEPARATOR = "--"
 _ANY_PREFIX = re.compile(rf"[a-z0-9-]+-[0-9a-f]{{12}}{_SEPARATOR}")
 
@@ -36,9 +38,8 @@ def labels_of(document: Document) -> Mapping[str, str]:
     return (document.get("Config") or document).get("Labels") or {}
 
 
-def owner_of(document: Document) -> str:
-    """Return the copy that has created an object, or "" if it is the machine's."""
-    return labels_of(document).get(OWNER_LABEL, "")
+def is_main(owner: str) -> bool:
+    return owner.startswith(_MAIN)
 
 
 def name_of(document: Document) -> str:
@@ -51,10 +52,39 @@ class Names(NamedTuple):
     """The names and objects of the copy `owner`. The engine has the *real* names, and clients see the *shown* ones."""
 
     owner: str
+    kept: Sequence[str] = ()  # both as in `DockerSettings`
+    kept_by_others: Sequence[str] = ()
+
+    @classmethod
+    def of(cls, settings: DockerSettings) -> Names:
+        return cls(settings.owner, settings.kept, settings.kept_by_others)
 
     @property
     def is_separate(self) -> bool:
-        return not self.owner.startswith(_MAIN)
+        return not is_main(self.owner)
+
+    @property
+    def selectors(self) -> list[str]:
+        """The labels as KEY=VALUE, one of which each object of this copy has."""
+        return [f"{OWNER_LABEL}={self.owner}", *self.kept]
+
+    def owner_of(self, document: Document) -> str:
+        """Return the copy that has created or kept an object, or "" if it is the machine's."""
+        return self.owner_by(labels_of(document))
+
+    def owner_by(self, labels: Mapping[str, str]) -> str:
+        """Like `owner_of`, for the labels of an object or the attributes of its event."""
+        owner = labels.get(OWNER_LABEL, "")
+        if owner and not is_main(owner):
+            return owner
+        present = {f"{key}={labels.get(key)}" for key in (OWNER_LABEL, PROJECT_LABEL)}
+        if present.intersection(self.kept):
+            return self.owner
+        return _ANOTHER_COPY if present.intersection(self.kept_by_others) else owner
+
+    def real_project(self, project: str) -> str:
+        """Return the engine's name of a Compose project."""
+        return project if f"{PROJECT_LABEL}={project}" in self.kept else self.real(project)
 
     @property
     def prefix(self) -> str:
@@ -75,7 +105,7 @@ class Names(NamedTuple):
         """Return the labels for a new object of this copy."""
         real = {**(labels or {}), OWNER_LABEL: self.owner}
         if PROJECT_LABEL in real:
-            real[PROJECT_LABEL] = self.real(real[PROJECT_LABEL])
+            real[PROJECT_LABEL] = self.real_project(real[PROJECT_LABEL])
         return real
 
     def shown_labels(self, labels: Mapping[str, str]) -> dict[str, str]:
@@ -86,7 +116,7 @@ class Names(NamedTuple):
 
     def may_use(self, owner: str) -> bool:
         """Return whether a client may name an object of this owner. Main copies share one set of names."""
-        return owner == self.owner or (not self.is_separate and (not owner or owner.startswith(_MAIN)))
+        return owner == self.owner or (not self.is_separate and (not owner or is_main(owner)))
 
     def lists(self, owner: str, *, is_selected: bool = False) -> bool:
         """Return whether a listing has an object. It has one of another main copy only if that `is_selected`."""
@@ -94,4 +124,12 @@ class Names(NamedTuple):
 
     def has_name(self, real_name: str) -> bool:
         """Return whether a name is one of this copy's, for events that carry no labels."""
-        return real_name.startswith(self.prefix) if self.is_separate else not _ANY_PREFIX.match(real_name)
+        if self.is_separate:
+            return real_name.startswith((self.prefix, *_project_prefixes(self.kept)))
+        return not (_ANY_PREFIX.match(real_name) or real_name.startswith(_project_prefixes(self.kept_by_others)))
+
+
+def _project_prefixes(selectors: Sequence[str]) -> tuple[str, ...]:
+    """Return how Compose begins the names of the volumes and networks of the selected projects."""
+    pairs = (selector.partition("=") for selector in selectors)
+    return tuple(f"{project}_" for key, _, project in pairs if key == PROJECT_LABEL)

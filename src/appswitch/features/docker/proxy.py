@@ -23,7 +23,6 @@ from appswitch.features.docker.names import (
     Names,
     labels_of,
     name_of,
-    owner_of,
 )
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
 from appswitch.features.docker.tracker import RecentStart, Tracker
@@ -54,7 +53,7 @@ class Proxy:
             try:
                 _Request(self, exchange, part).handle(*head)
             except DockerError as error:
-                exchange.fail(DockerError(Names(self.settings.owner).shown_text(str(error)), error.status))
+                exchange.fail(DockerError(Names.of(self.settings).shown_text(str(error)), error.status))
 
 
 class _Request:
@@ -65,7 +64,7 @@ class _Request:
         self._exchange = exchange
         self._part = part
         self._engine = DockerEngine(proxy.settings.engine)
-        self._names = Names(proxy.settings.owner)
+        self._names = Names.of(proxy.settings)
         self._warnings: list[str] = []
 
     def handle(self, method: str, target: str) -> None:
@@ -122,7 +121,9 @@ class _Request:
             found = self._engine.inspect(kind, candidate)
             if found and replies.is_listed(kind, found, names, is_selected=True):
                 return found
-        is_external = found and kind != CONTAINERS and not owner_of(found) and PROJECT_LABEL not in labels_of(found)
+        is_external = (
+            found and kind != CONTAINERS and not names.owner_of(found) and PROJECT_LABEL not in labels_of(found)
+        )
         if is_external:
             noun = kind.removesuffix("s")
             self._warn(

@@ -7,18 +7,16 @@ from appswitch.features.docker.names import (
     BUILT_IN_NETWORKS,
     CONTAINERS,
     NETWORKS,
-    OWNER_LABEL,
     VOLUMES,
     Names,
     labels_of,
-    owner_of,
 )
 from appswitch.features.docker.settings import Document
 
 
 def is_listed(kind: str, document: Document, names: Names, *, is_selected: bool = False) -> bool:
     is_built_in = kind == NETWORKS and document["Name"] in BUILT_IN_NETWORKS
-    return is_built_in or names.lists(owner_of(document), is_selected=is_selected)
+    return is_built_in or names.lists(names.owner_of(document), is_selected=is_selected)
 
 
 def show(kind: str, document: Document, names: Names) -> Document:
@@ -41,7 +39,7 @@ def show_event(event: Document, names: Names) -> Document | None:
     actor = event.get("Actor") or {}
     attributes = actor.get("Attributes") or {}
     match event.get("Type"):
-        case "container" if names.may_use(attributes.get(OWNER_LABEL, "")):
+        case "container" if names.may_use(names.owner_by(attributes)):
             actor["Attributes"] = names.shown_labels(attributes)
         case "network" if names.has_name(attributes.get("name", "")):
             pass

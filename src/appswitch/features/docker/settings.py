@@ -3,7 +3,7 @@
 import hashlib
 import json
 import os
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
@@ -31,16 +31,20 @@ class DockerSettings(NamedTuple):
     socket: str  # the path of the copy's socket
     engine: str  # the path of the engine's socket
     owner: str  # identifies the copy in labels
-    root: str  # the top folder of its checkout
+    root: str  # the top folder of its checkout, which may lie behind a `current` link
+    #: Labels as KEY=VALUE, of objects with plain names that a separate copy had before it got its prefix.
+    kept: Sequence[str] = ()  # this copy's
+    kept_by_others: Sequence[str] = ()
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> DockerSettings:
-        return cls(*(fields[name] for name in cls._fields))
+        settings = cls(**{name: fields[name] for name in cls._fields if name in fields})
+        return settings._replace(kept=tuple(settings.kept), kept_by_others=tuple(settings.kept_by_others))
 
     @property
     def digest(self) -> str:
-        """A short text that differs between different settings."""
-        return hashlib.sha256(json.dumps(self).encode()).hexdigest()[:12]
+        """A short text that differs if a runner cannot serve both settings."""
+        return hashlib.sha256(json.dumps([self.socket, self.engine, self.owner, self.root]).encode()).hexdigest()[:12]
 
     @property
     def usage_file(self) -> str:

@@ -16,11 +16,9 @@ from appswitch.features.docker.names import (
     CONTAINERS,
     GATEWAY_LABEL,
     NETWORKS,
-    OWNER_LABEL,
     Names,
     labels_of,
     name_of,
-    owner_of,
 )
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
 
@@ -52,7 +50,7 @@ class Tracker:
 
     def __init__(self, settings: DockerSettings, forwarding: PortForwarding, runner: RunnerLink) -> None:
         self._settings = settings
-        self._names = Names(settings.owner)
+        self._names = Names.of(settings)
         self._engine = DockerEngine(settings.engine, _ENGINE_TIMEOUT)
         self._forwarding = forwarding
         self._runner = runner
@@ -157,7 +155,7 @@ class Tracker:
         attributes = actor.get("Attributes") or {}
         if event.get("Type") == "network":
             return attributes.get("container") in self._containers
-        return actor.get("ID") in self._containers or self._names.lists(attributes.get(OWNER_LABEL, ""))
+        return actor.get("ID") in self._containers or self._names.lists(self._names.owner_by(attributes))
 
     def _check_start(self, container: Document) -> None:
         for place in ports.requested_places(container):
@@ -171,15 +169,9 @@ class Tracker:
                 "rootless Docker or Docker Desktop: remove that entry of extra_hosts"
             )
 
-    def _is_own(self, row: Document) -> bool:
-        if self._names.is_separate or owner_of(row) == self._names.owner:
-            return owner_of(row) == self._names.owner
-        return row["Id"] in self._usage.used or usage.is_earlier(row, self._settings.root)
-
     def _update(self) -> None:
         with self._lock:
-            label = f"{OWNER_LABEL}={self._names.owner}" if self._names.is_separate else ""
-            ids = [row["Id"] for row in self._engine.list(CONTAINERS, label) if self._is_own(row)]
+            ids = [row["Id"] for row in self._engine.list(CONTAINERS) if self._usage.is_own(row, self._settings)]
             self._containers = {key: found for key in ids if (found := self._engine.inspect(CONTAINERS, key))}
             self._parts = {key: part for key, part in self._parts.items() if key in self._containers}
             for group in self._usage:

@@ -5,7 +5,7 @@ import os
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.features.docker.names import FOLDER_LABEL, labels_of, owner_of
+from appswitch.features.docker.names import FOLDER_LABEL, Names, labels_of
 from appswitch.features.docker.settings import DockerSettings, Document
 from appswitch.linux import storage
 from appswitch.linux.process import procfs
@@ -16,6 +16,14 @@ class Usage(NamedTuple):
 
     used: set[str]  # their ports are on the copy's localhost
     started: set[str]  # `app down` stops these
+
+    def is_own(self, container: Document, settings: DockerSettings) -> bool:
+        """Return whether a listed or inspected container belongs to the copy, so that the copy has its ports."""
+        names = Names.of(settings)
+        owner = names.owner_of(container)
+        if names.is_separate or owner == names.owner:
+            return owner == names.owner
+        return container["Id"] in self.used or (not owner and is_from_checkout(container, settings.root))
 
 
 def read(settings: DockerSettings) -> Usage:
@@ -47,11 +55,6 @@ def _is_checkout(folder: str) -> bool:
     """Return whether a folder is the top of a clone or of a linked worktree, and not of a submodule."""
     path = f"{folder}/.git"
     return os.path.isdir(path) or (os.path.isfile(path) and "/modules/" not in procfs.read_text(path))
-
-
-def is_earlier(container: Document, root: str) -> bool:
-    """Return whether a container is this checkout's, but was not created through a copy's socket."""
-    return not owner_of(container) and is_from_checkout(container, root)
 
 
 def sharing_warning(container: Document, root: str) -> str | None:
