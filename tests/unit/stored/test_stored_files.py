@@ -408,7 +408,7 @@ def test_a_copy_still_owns_its_docker_objects(stored: Stored, monkeypatch: pytes
     assert CopyRegistry([stored.home]).records == [record]
     own = names.Names(record.docker_owner)
     volume = stored.json("engine/volume.json")
-    assert (names.owner_of(volume), own.shown(names.name_of(volume))) == (own.owner, "data")
+    assert (own.owner_of(volume), own.shown(names.name_of(volume))) == (own.owner, "data")
     assert own.shown_labels(names.labels_of(volume)) == {names.PROJECT_LABEL: "shop"}
 
 
