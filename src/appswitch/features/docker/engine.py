@@ -107,9 +107,11 @@ class DockerEngine:
                 sock.sendall(b"".join(parser.send(event) or b"" for event in events))
                 yield ReplyStream(sock, parser)
             except (OSError, h11.RemoteProtocolError) as error:
-                raise DockerError(
-                    f"Docker's engine at {self.path} has not answered ({error}): try again", 502
-                ) from None
+                raise self.silence(error) from None
+
+    def silence(self, cause: Exception) -> DockerError:
+        """Return the error for a request that the engine has not answered."""
+        return DockerError(f"Docker's engine at {self.path} has not answered ({cause}): try again", 502)
 
     def request(self, call: ApiCall, body: object = None) -> EngineReply:
         with self.open(call, body) as stream:
@@ -121,7 +123,7 @@ class DockerEngine:
 
     def inspect(self, kind: str, reference: str) -> Document | None:
         """Return the description of an object or an image, or None if there is none."""
-        if not reference.strip("./") or (kind != "images" and "/" in reference):
+        if {"", ".", ".."} & set(reference.split("/")):  # the engine would redirect to another path
             return None
         pieces = (kind, *reference.split("/"), *(["json"] if kind in (CONTAINERS, "images") else []))
         reply = self.request(ApiCall("GET", "", pieces))

@@ -1,10 +1,17 @@
-"""One request of a client, and its reply. The connection ends with that, so no later request can pass unread."""
+"""One request of a client, and its reply.
+
+The engine gets a connection for each request, and is told to close it. So a client's later request, which the next
+`Exchange` reads, can never pass unread.
+"""
 
 import json
+import os
+import select
 import socket
 import threading
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+import time
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager, suppress
 from http import HTTPStatus
 
 import h11
@@ -14,25 +21,41 @@ from appswitch.features.docker.settings import DockerError, Document
 
 #: The maximum size in bytes of a request's head, and of a body that is rewritten. A larger one is refused.
 _MAX_HEAD, _MAX_BODY = 1 << 20, 16 << 20
-_FRAMING = (b"connection", b"content-length", b"transfer-encoding")
+#: Seconds for which a client may go on sending after its last reply.
+_LINGER = 2.0
+_LENGTHS = (b"content-length", b"transfer-encoding")
+_CLOSE = (b"Connection", b"close")
 JSON_HEADERS = ((b"Content-Type", b"application/json"),)
 _PHRASES = {status.value: status.phrase for status in HTTPStatus}
 
 
 class Exchange:
-    """Reads a request from a blocking socket, and answers it. The methods raise OSError and h11.ProtocolError."""
+    """Reads a request from a blocking socket, and answers it. The methods raise OSError and h11.ProtocolError.
 
-    def __init__(self, sock: socket.socket) -> None:
+    `received` has the bytes that were read from the socket together with the previous request.
+    """
+
+    def __init__(self, sock: socket.socket, received: bytes = b"") -> None:
         self._sock = sock
         self._parser = h11.Connection(h11.SERVER, _MAX_HEAD)
+        if received:
+            self._parser.receive_data(received)
         self._request: h11.Request
         self._has_replied = False
+        #: Whether the client may send another request.
+        self._is_kept_alive = False
+        #: Whether the reply is complete, and has told the client where it ends.
+        self._is_answered = False
+        #: Whether the connection carries a stream that is not HTTP, such as a terminal's.
+        self._has_switched = False
 
     def read_head(self) -> tuple[str, str] | None:
         """Return the method and the target, or None if the client has closed without a request."""
         if not isinstance(event := self._next_event(), h11.Request):
             return None
         self._request = event
+        options = b",".join(value for name, value in event.headers if name == b"connection")
+        self._is_kept_alive = event.http_version == b"1.1" and b"close" not in options.lower()
         return event.method.decode(), event.target.decode()
 
     def read_body(self) -> Document:
@@ -51,115 +74,221 @@ class Exchange:
 
     def reply(self, reply: EngineReply, document: object = None) -> None:
         """Send a reply of the engine, with `document` in place of its body."""
-        body = reply.body if document is None else json.dumps(document).encode() + b"\n"
+        body = reply.body if document is None else _encode(document)
         length = [(b"Content-Length", b"%d" % len(body))] if reply.status not in (204, 304) else []
         self._send_head(reply.status, reply.headers, length)
         if body and self._request.method != b"HEAD":
             self._send(h11.Data(body))
+        self._is_answered = True
 
     def fail(self, error: DockerError) -> None:
         """Send an error as the engine would, unless a reply has begun."""
         if not self._has_replied:
             self.reply(EngineReply(error.status, JSON_HEADERS, b""), {"message": str(error)})
 
-    def stream(self, headers: Headers, documents: Iterable[Document], source: socket.socket) -> None:
-        """Send objects as they arrive from `source`, which is shut down when the client leaves."""
+    def stream(self, headers: Headers, documents: Iterable[Document], source: socket.socket | None = None) -> None:
+        """Send objects as they arrive. `source` is where they come from, and is shut down when the client leaves."""
+        later = bytearray()  # the parser is in use, so it gets the next request afterwards
 
-        def watch() -> None:
-            with suppress(OSError):
-                while self._sock.recv(BUFFER_SIZE):
-                    pass
-            with suppress(OSError):
+        def watch(chunks: Iterator[bytes]) -> None:
+            for chunk in chunks:
+                later.extend(chunk)
+                if len(later) > _MAX_BODY:
+                    break
+            if source:
                 source.shutdown(socket.SHUT_RDWR)
 
         self._send_head(200, headers, [])
-        with _Beside(watch, self._sock):
+        with _reading_beside(self._sock, watch):
             for document in documents:
-                self._send(h11.Data(json.dumps(document).encode() + b"\n"))
+                self._send(h11.Data(_encode(document)))
             self._send(h11.EndOfMessage())
+        self._follow(bytes(later))
+        self._is_answered = True
 
     def relay(self, engine: DockerEngine, target: str, change_message: Callable[[str], str]) -> None:
-        """Send the request to `target`, and copy the bytes both ways. Only an error's message is changed.
-
-        The engine closes the connection after its reply, or after the stream to which that has switched.
-        """
+        """Send the request to `target`, and copy the bytes both ways. Only an error's message is changed."""
         request = self._request
-        headers = [each for each in request.headers.raw_items() if each[0].lower() != b"connection"]
+        headers = _without(request.headers.raw_items(), b"connection")
         upgrade = [each for each in headers if each[0].lower() == b"upgrade"]
-        headers.append((b"Connection", b"Upgrade, close" if upgrade else b"close"))
+        headers.append((b"Connection", b"Upgrade, close") if upgrade else _CLOSE)
         # h11 writes only HTTP/1.1, to which a client of HTTP/1.0 would get a chunked reply.
-        first_line = b"%b %b HTTP/%b" % (request.method, target.encode(), request.http_version)
-        head = b"\r\n".join([first_line, *map(b": ".join, headers), b"", b""])
+        first = _head(b"%b %b HTTP/%b" % (request.method, target.encode(), request.http_version), headers)
+        first += self._parser.trailing_data[0]
+        self._follow(b"")
         parser = h11.Connection(h11.CLIENT, _MAX_HEAD)
         parser.send(h11.Request(method=request.method, target=target, headers=[(b"Host", b"docker"), *upgrade]))
         parser.send(h11.EndOfMessage())
-        with engine.connect() as far:
-            first = head + self._parser.trailing_data[0]
-            with _Beside(lambda: _copy(first, self._sock, far), self._sock, far):
-                received, error = _read_until_known(far, parser)
-                if error is not None:
-                    with suppress(ValueError, LookupError, TypeError, AttributeError):
-                        message = change_message(json.loads(error.body)["message"])
-                        return self.reply(error, {"message": message})
-                self._has_replied = True
-                return _copy(received, far, self._sock)
+
+        def upload(chunks: Iterator[bytes]) -> None:
+            far.sendall(first)
+            for chunk in chunks:
+                self._follow(chunk)
+                far.sendall(chunk)
+            far.shutdown(socket.SHUT_WR)
+
+        with engine.connect() as far, _reading_beside(self._sock, upload, far):
+            head = self._read_reply_head(far, parser, engine)
+            if head.status_code < 400:
+                self._copy_reply(head, far, parser)
+                return
+            body = b""
+            while isinstance(event := _next_event(far, parser), h11.Data):
+                body += event.data
+        self.reply(EngineReply(head.status_code, head.headers.raw_items(), body), _changed_error(body, change_message))
+
+    def following(self) -> Exchange | None:
+        """Return the exchange for the connection's next request, or None if the connection must end."""
+        if not (self._is_answered and self._is_kept_alive):
+            return None
+        while self._parser.their_state is h11.SEND_BODY:  # the reply did not need the body
+            self._next_event()
+        if self._parser.their_state is h11.ERROR:
+            return None
+        return Exchange(self._sock, self._parser.trailing_data[0])
+
+    def _follow(self, data: bytes) -> None:
+        """Give the parser what was read past it, and skip the request's body, so that it finds the next request."""
+        if self._has_switched or self._parser.their_state is h11.ERROR:
+            return
+        if data:
+            self._parser.receive_data(data)
+        with suppress(h11.RemoteProtocolError):  # the engine judges the body
+            while self._parser.their_state is h11.SEND_BODY and self._parser.next_event() is not h11.NEED_DATA:
+                pass
+
+    def _read_reply_head(
+        self, far: socket.socket, parser: h11.Connection, engine: DockerEngine
+    ) -> h11.Response | h11.InformationalResponse:
+        """Return the head of the engine's final reply, and pass on its `100 Continue`. Raises DockerError."""
+        while True:
+            try:
+                head = _next_event(far, parser)
+            except (OSError, h11.RemoteProtocolError) as error:
+                raise engine.silence(error) from None
+            assert isinstance(head, h11.Response | h11.InformationalResponse)
+            if head.status_code >= 200 or head.status_code == 101:
+                return head
+            self._sock.sendall(_head(_status_line(head), head.headers.raw_items()))
+
+    def _copy_reply(
+        self, head: h11.Response | h11.InformationalResponse, far: socket.socket, parser: h11.Connection
+    ) -> None:
+        """Pass on a reply. Its body keeps its chunks, because some clients take each for one message."""
+        self._has_replied = True
+        headers = head.headers.raw_items()
+        is_empty = head.status_code in (204, 304) or self._request.method == b"HEAD"
+        has_length = any(name in _LENGTHS for name, _ in head.headers)
+        self._has_switched = head.status_code == 101 or not (is_empty or has_length)
+        if not self._has_switched and self._is_kept_alive:
+            headers = _without(headers, b"connection")
+        self._sock.sendall(_head(_status_line(head), headers) + parser.trailing_data[0])
+        if self._has_switched:
+            with suppress(ConnectionResetError):  # the engine has left some input unread
+                while data := far.recv(BUFFER_SIZE):
+                    self._sock.sendall(data)
+            return
+        while not isinstance(event := parser.next_event(), h11.EndOfMessage):
+            if event is h11.NEED_DATA:
+                parser.receive_data(data := far.recv(BUFFER_SIZE))
+                self._sock.sendall(data)
+        self._is_answered = True
 
     def _send_head(self, status: int, headers: Headers, framing: Headers) -> None:
         self._has_replied = True
-        kept = [each for each in headers if each[0].lower() not in _FRAMING]
-        all_headers = [*kept, *framing, (b"Connection", b"close")]
+        self._follow(b"")
+        all_headers = [*_without(headers, b"connection", *_LENGTHS), *framing]
+        if self._parser.they_are_waiting_for_100_continue:  # such a client may or may not send its body now
+            self._is_kept_alive = False
+        if not self._is_kept_alive:
+            all_headers.append(_CLOSE)
         self._send(h11.Response(status_code=status, headers=all_headers, reason=_PHRASES.get(status, "")))
 
     def _send(self, event: h11.Event) -> None:
         self._sock.sendall(self._parser.send(event) or b"")
 
     def _next_event(self) -> object:
-        while (event := self._parser.next_event()) is h11.NEED_DATA:
-            self._parser.receive_data(self._sock.recv(BUFFER_SIZE))
-        return event
+        return _next_event(self._sock, self._parser)
 
 
-class _Beside:
-    """Runs a function in a thread during a block. At its end the sockets are shut down, which ends that."""
+def end_connection(sock: socket.socket) -> None:
+    """End a connection so that the client can read all that it was sent, whatever it has sent itself.
 
-    def __init__(self, function: Callable[[], None], *sockets: socket.socket) -> None:
-        self._thread = threading.Thread(target=function, daemon=True)
-        self._sockets = sockets
+    Closing a socket with unread input resets the connection. Many clients also read a reply only once they have
+    written their whole request, so they get some time for that.
+    """
+    deadline = time.monotonic() + _LINGER
+    with suppress(OSError):
+        sock.shutdown(socket.SHUT_WR)
+        while (left := deadline - time.monotonic()) > 0:
+            sock.settimeout(left)
+            if not sock.recv(BUFFER_SIZE):
+                return
+    with suppress(OSError):
+        sock.shutdown(socket.SHUT_RD)  # on a Unix socket, nothing can arrive after this
+        while sock.recv(BUFFER_SIZE):
+            pass
 
-    def __enter__(self) -> None:
-        self._thread.start()
 
-    def __exit__(self, *_: object) -> None:
-        for sock in self._sockets:
+@contextmanager
+def _reading_beside(
+    sock: socket.socket, consume: Callable[[Iterator[bytes]], None], sink: socket.socket | None = None
+) -> Iterator[None]:
+    """Let a thread consume what `sock` receives during a block. `sink` is shut down at the end, to wake a writer."""
+    stop = os.eventfd(0)
+    poll = select.poll()
+    poll.register(sock, select.POLLIN)
+    poll.register(stop, select.POLLIN)
+
+    def chunks() -> Iterator[bytes]:
+        with suppress(OSError):
+            while stop not in dict(poll.poll()) and (data := sock.recv(BUFFER_SIZE)):
+                yield data
+
+    def run() -> None:
+        with suppress(OSError):
+            consume(chunks())
+
+    thread = threading.Thread(target=run, daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        os.eventfd_write(stop, 1)
+        if sink:
             with suppress(OSError):
-                sock.shutdown(socket.SHUT_RDWR)
-        self._thread.join()
+                sink.shutdown(socket.SHUT_RDWR)
+        thread.join()
+        os.close(stop)
 
 
-def _read_until_known(sock: socket.socket, parser: h11.Connection) -> tuple[bytes, EngineReply | None]:
-    """Read a reply's head, and the body too if it is an error. Return the bytes, and the error if there is one."""
-    received, body, head = b"", b"", None
-    with suppress(h11.RemoteProtocolError):  # the client gets what the engine has sent
-        while True:
-            event = parser.next_event()
-            if event is h11.NEED_DATA:
-                data = sock.recv(BUFFER_SIZE)
-                parser.receive_data(data)
-                received += data
-            elif isinstance(event, h11.Response) and event.status_code >= 400:
-                head = event
-            elif isinstance(event, h11.Data):
-                body += event.data
-            else:
-                return received, None if head is None else EngineReply(head.status_code, head.headers.raw_items(), body)
-    return received, None
+def _next_event(sock: socket.socket, parser: h11.Connection) -> object:
+    while (event := parser.next_event()) is h11.NEED_DATA:
+        parser.receive_data(sock.recv(BUFFER_SIZE))
+    return event
 
 
-def _copy(first: bytes, source: socket.socket, sink: socket.socket) -> None:
-    """Send `first` and then all that `source` sends, including the end of its stream."""
-    with suppress(OSError):
-        sink.sendall(first)
-        while data := source.recv(BUFFER_SIZE):
-            sink.sendall(data)
-    with suppress(OSError):
-        sink.shutdown(socket.SHUT_WR)
+def _encode(document: object) -> bytes:
+    """Return a line of JSON without blanks, as the engine writes it, because scripts search it as text."""
+    return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="backslashreplace") + b"\n"
+
+
+def _changed_error(body: bytes, change_message: Callable[[str], str]) -> Document | None:
+    """Return an error of the engine with a changed message, or None if the body has another form."""
+    with suppress(ValueError):
+        match json.loads(body):
+            case {"message": str(message), **others}:
+                return {"message": change_message(message), **others}
+    return None
+
+
+def _without(headers: Headers, *names: bytes) -> list[tuple[bytes, bytes]]:
+    return [each for each in headers if each[0].lower() not in names]
+
+
+def _status_line(head: h11.Response | h11.InformationalResponse) -> bytes:
+    return b"HTTP/%b %d %b" % (head.http_version, head.status_code, head.reason)
+
+
+def _head(first_line: bytes, headers: Headers) -> bytes:
+    return b"\r\n".join([first_line, *map(b": ".join, headers), b"", b""])

@@ -4,7 +4,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 
 import h11
 
@@ -12,7 +12,7 @@ from appswitch.features.docker import endpoints, filters, replies
 from appswitch.features.docker.creation import SHARED_IMAGES, Creation
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.engine import DockerEngine, EngineReply
-from appswitch.features.docker.exchange import JSON_HEADERS, Exchange
+from appswitch.features.docker.exchange import JSON_HEADERS, Exchange, end_connection
 from appswitch.features.docker.names import (
     BUILT_IN_NETWORKS,
     CONTAINERS,
@@ -46,14 +46,28 @@ class Proxy:
 
     def serve(self, sock: socket.socket, part: str) -> None:
         """Answer a client, which belongs to the part with this key or to none, and close its socket."""
-        with sock, suppress(OSError, h11.ProtocolError):
-            exchange = Exchange(sock)
-            if (head := exchange.read_head()) is None:
-                return
+        with sock:
             try:
-                _Request(self, exchange, part).handle(*head)
-            except DockerError as error:
-                exchange.fail(DockerError(Names.of(self.settings).shown_text(str(error)), error.status))
+                exchange: Exchange | None = Exchange(sock)
+                while exchange and (head := exchange.read_head()):
+                    self._answer(exchange, part, *head)
+                    exchange = exchange.following()
+            except OSError, h11.ProtocolError:
+                pass  # the client has left, or does not speak HTTP
+            finally:
+                end_connection(sock)
+
+    def _answer(self, exchange: Exchange, part: str, method: str, target: str) -> None:
+        try:
+            _Request(self, exchange, part).handle(method, target)
+        except DockerError as error:
+            exchange.fail(DockerError(Names.of(self.settings).shown_text(str(error)), error.status))
+        except OSError, h11.ProtocolError:
+            raise
+        except Exception as error:
+            problem = f"AppSwitch's Docker proxy failed unexpectedly ({error!r})"
+            exchange.fail(DockerError(f"{problem}: please report this, with the output of `appswitch app logs`", 500))
+            raise
 
 
 class _Request:
