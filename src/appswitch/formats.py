@@ -43,6 +43,7 @@ Files that outlive a switch:
     a copy's Docker token    0.9.0                       app/store/checkouts.py
     its record               0.9.0                       app/store/earlier_files.py
     its labels and prefix    0.9.0                       features/docker/names.py
+    its private image tags   0.10.0                      features/docker/images/tags.py
     the containers it used   0.9.0                       features/docker/usage.py
     its Docker status        0.9.0                       app/store/docker_status.py
 

@@ -58,13 +58,27 @@ class Exchange:
         self._is_kept_alive = event.http_version == b"1.1" and b"close" not in options.lower()
         return event.method.decode(), event.target.decode()
 
-    def read_body(self) -> Document:
-        """Return the body, which is a JSON object or empty. Raises DockerError."""
+    @property
+    def headers(self) -> Headers:
+        return self._request.headers.raw_items()
+
+    def body(self) -> Iterator[bytes]:
+        """Yield the body as it arrives."""
         if self._parser.they_are_waiting_for_100_continue:
             self._send(h11.InformationalResponse(status_code=100, headers=[]))
-        data = bytearray()
         while isinstance(event := self._next_event(), h11.Data):
-            data += event.data
+            yield bytes(event.data)
+
+    def take_over(self) -> tuple[socket.socket, bytes]:
+        """Return the socket for another protocol, and what has been read beyond the request."""
+        self._has_replied = True
+        return self._sock, self._parser.trailing_data[0]
+
+    def read_body(self) -> Document:
+        """Return the body, which is a JSON object or empty. Raises DockerError."""
+        data = bytearray()
+        for chunk in self.body():
+            data += chunk
             if len(data) > _MAX_BODY:
                 raise DockerError(f"the request is larger than {_MAX_BODY >> 20} MiB", 413)
         with suppress(ValueError, RecursionError):
@@ -88,6 +102,10 @@ class Exchange:
 
     def stream(self, headers: Headers, documents: Iterable[Document], source: socket.socket | None = None) -> None:
         """Send objects as they arrive. `source` is where they come from, and is shut down when the client leaves."""
+        self.stream_bytes(headers, map(_encode, documents), source)
+
+    def stream_bytes(self, headers: Headers, pieces: Iterable[bytes], source: socket.socket | None = None) -> None:
+        """Like `stream`, for the pieces of any body."""
         later = bytearray()  # the parser is in use, so it gets the next request afterwards
 
         def watch(chunks: Iterator[bytes]) -> None:
@@ -100,8 +118,8 @@ class Exchange:
 
         self._send_head(200, headers, [])
         with _reading_beside(self._sock, watch):
-            for document in documents:
-                self._send(h11.Data(_encode(document)))
+            for piece in pieces:
+                self._send(h11.Data(piece))
             self._send(h11.EndOfMessage())
         self._follow(bytes(later))
         self._is_answered = True

@@ -1,0 +1,80 @@
+"""Rewrites the messages of a separate copy's build, which BuildKit calls a solve. The functions raise DockerError."""
+
+from collections.abc import Collection, Mapping
+from typing import Any
+
+from appswitch.features.docker.buildkit import messages
+from appswitch.features.docker.images.tags import ImageTags, qualified
+from appswitch.features.docker.settings import DockerError
+
+HOST_NETWORK = (
+    "a build on the host's network would have the machine's localhost, and so the main folder's ports: build without "
+    "`--network host`, or `network: host` in a Compose file"
+)
+#: The exporters that write no tag into the engine, but give the client a file.
+_FILE_EXPORTERS = ("docker", "local", "oci", "tar")
+#: The action of a source policy's rule that replaces a source.
+_CONVERT = 2
+_IMAGE_SOURCE = "docker-image://"
+
+
+def real_export(exporter: str, attributes: Mapping[str, str], tags: ImageTags) -> dict[str, str]:
+    """Return the attributes of an exporter, with private names if it stores an image in the engine."""
+    if exporter in _FILE_EXPORTERS or not attributes.get("name"):
+        return dict(attributes)
+    if attributes.get("push", "false").lower() not in ("false", "f", "0"):
+        raise DockerError(
+            f"{attributes['name']} would be private to this copy, and a push would give it to all copies: build and "
+            "push it in a plain terminal"
+        )
+    return {**attributes, "name": ",".join(tags.real(name.strip()) for name in attributes["name"].split(","))}
+
+
+def real_request(data: bytes, tags: ImageTags, own: Collection[str]) -> bytes:
+    """Rewrite a SolveRequest. `own` has the shown names of the copy's private tags, from which it may start."""
+    request = messages.parse("SolveRequest", data)
+    if "network.host" in request.entitlements:
+        raise DockerError(HOST_NETWORK)
+    exports = [(each.type, each.attributes) for each in request.exporters]
+    for exporter, pairs in [(request.exporter, request.exporter_attributes), *exports]:
+        real = real_export(exporter, _as_dict(pairs), tags)
+        for pair in pairs:
+            pair.value = real[pair.key]
+    if own and _as_dict(request.frontend_attributes).get("image-resolve-mode") != "pull":
+        request.source_policy.version = request.source_policy.version or 1
+        for name in sorted(own):
+            rule = request.source_policy.rules.add(action=_CONVERT)
+            rule.selector.identifier = _IMAGE_SOURCE + qualified(name)
+            rule.update.identifier = _IMAGE_SOURCE + tags.real(name)
+    return bytes(request.SerializeToString())
+
+
+def shown_response(data: bytes, tags: ImageTags) -> bytes:
+    """Rewrite a SolveResponse."""
+    response = messages.parse("SolveResponse", data)
+    for pair in response.results:
+        if pair.key == "image.name":
+            names = pair.value.split(",")
+            pair.value = ",".join(qualified(tags.shown(name)) if tags.is_own(name) else name for name in names)
+    return bytes(response.SerializeToString())
+
+
+def shown_status(data: bytes, tags: ImageTags) -> bytes:
+    """Rewrite a StatusResponse, which reports progress."""
+    if tags.prefix.encode() not in data:
+        return data
+    status = messages.parse("StatusResponse", data)
+    for vertex in status.vertexes:
+        vertex.name, vertex.error = tags.shown(vertex.name), tags.shown(vertex.error)
+    for task in status.statuses:
+        task.id, task.name = tags.shown(task.id), tags.shown(task.name)
+    return bytes(status.SerializeToString())
+
+
+def steps_of(data: bytes) -> list[str]:
+    """Return the names of the steps in a StatusResponse."""
+    return [vertex.name for vertex in messages.parse("StatusResponse", data).vertexes]
+
+
+def _as_dict(pairs: Any) -> dict[str, str]:
+    return {pair.key: pair.value for pair in pairs}
