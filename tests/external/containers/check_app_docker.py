@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 
 QUICK = {"app.toml": 'docker = true\n[worker]\nrun = "sleep 3600"\nready = "start"\n'}
 #: These have neither names nor objects of a copy, or are the swarm's, which the manual names as not separated.
-PASSED = {"_ping", "auth", "build", "distribution", "exec", "images", "info", "plugins", "version"}
+PASSED = {"_ping", "auth", "build", "distribution", "exec", "images", "info", "plugins", "session", "version"}
 OF_SWARM = {"configs", "nodes", "secrets", "services", "swarm", "tasks"}
 
 
@@ -56,8 +56,6 @@ def test_buildkit_builds_a_large_context_for_compose(desk):
         assert "exporting layers" in copy.inside("docker-compose --progress plain up -d --build")
     for copy in (main, fix):
         assert copy.inside("until_ok curl -fsS localhost:8000/owner") == copy.path.name
-    assert "all copies share the tags of images" in fix.sh("appswitch app logs")
-    assert "start it with --build" in fix.inside("docker-compose up -d --force-recreate")
     main.sh(f"rm {plugins}/docker-buildx")
     peaks = desk.machine.sh("for pid in $(pgrep -x appswitch-dkr); do grep VmHWM /proc/$pid/status; done")
     assert max(map(int, re.findall(r"\d+", peaks))) < 100_000

@@ -173,7 +173,8 @@ def test_an_image_of_a_copys_container_does_not_make_others_the_copys(desk):
     fix = both(desk, QUICK)[1]
     fix.up()
     fix.inside(f"docker commit $(docker create {BOX}) localhost/saved:1")
-    fix.sh("docker create --name outer localhost/saved:1")
+    saved = fix.inside("docker images -q localhost/saved:1")
+    fix.sh(f"docker create --name outer {saved}")
     fix.inside("docker container prune -f")
     assert desk.real() == {"outer"}
 
@@ -188,14 +189,12 @@ def test_streams_pass_without_buffering(desk):
     assert int(peak.split()[1]) < 100_000
 
 
-def test_a_build_works_and_its_shared_tag_is_named(desk):
+def test_a_build_streams_a_large_context(desk):
     files = {"Dockerfile": f"FROM {BOX}\nCOPY big /big\nLABEL com.docker.compose.project=shop\n"}
     fix = both(desk, QUICK | files)[1]
     fix.up()
     fix.inside("head -c 150000000 /dev/zero >big; DOCKER_BUILDKIT=0 docker build -q -t localhost/shop:1 .")
-    assert "all copies share the tags of images" in fix.sh("appswitch app logs")
     output = fix.inside("docker run --rm localhost/shop:1 stat -c %s /big; docker rmi localhost/shop:1 >/dev/null")
-    assert "start it with --build" in output
     assert output.endswith("150000000")
     peak = desk.machine.sh("grep VmHWM /proc/$(pgrep -x appswitch-dkr)/status")
     assert int(peak.split()[1]) < 100_000

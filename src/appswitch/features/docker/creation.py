@@ -13,17 +13,14 @@ from appswitch.features.docker.names import (
     GATEWAY_LABEL,
     NETWORKS,
     PORTS_LABEL,
-    PROJECT_LABEL,
     VOLUMES,
     Names,
-    labels_of,
     name_of,
 )
 from appswitch.features.docker.settings import DEFAULT_SOCKET, SOCKET_SUFFIX, DockerError, DockerSettings, Document
 
 _HOST_GATEWAY = "host-gateway"
 _OF_CONTAINER = "container:"
-SHARED_IMAGES = "all copies share the tags of images, so a copy may run what another has built"
 
 
 class EngineLookups(Protocol):
@@ -88,8 +85,6 @@ class Creation:
         """Rewrite a container that the client calls `name`. `opened` has the machine's ports of the copy's URLs."""
         host = _table(body, "HostConfig")
         image = self._lookups.image(field(body, "Image") or "") or {}
-        if self._names.is_separate and PROJECT_LABEL in labels_of(image):
-            self.warnings.append(f"Compose has built {body['Image']}, and {SHARED_IMAGES}: start it with --build")
         self._networks(body, host, name.removeprefix("/"))
         self._mounts(body, host, image)
         # Both labels are always set, because a container would otherwise inherit them from its image.

@@ -24,11 +24,11 @@ class ProxyAction(Enum):
     RENAME = auto()  # the new name gets the prefix
     CONNECT = auto()  # the container in the body must be the copy's too
     COMMIT = auto()  # the container in the query must be the copy's, and the image does not inherit our labels
-    BUILD = auto()  # like PASS, with a warning that images are shared
     EVENTS = auto()  # the stream has only the copy's events
     USAGE = auto()  # like LIST, for several kinds of objects
 
 
+#: Images and builds are in `images/routes.py`.
 ENDPOINTS = {
     "GET /containers/json": ProxyAction.LIST,
     "POST /containers/create": ProxyAction.CREATE,
@@ -70,8 +70,6 @@ ENDPOINTS = {
     "POST /networks/{id}/disconnect": ProxyAction.CONNECT,
     "DELETE /networks/{id}": ProxyAction.PASS,
     "POST /commit": ProxyAction.COMMIT,
-    "POST /build": ProxyAction.BUILD,
-    "POST /session": ProxyAction.BUILD,
     "GET /events": ProxyAction.EVENTS,
     "GET /system/df": ProxyAction.USAGE,
 }

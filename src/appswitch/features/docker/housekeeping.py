@@ -10,6 +10,7 @@ from contextlib import suppress
 from appswitch.features.docker import contexts, usage
 from appswitch.features.docker.endpoints import ApiCall
 from appswitch.features.docker.engine import DockerEngine
+from appswitch.features.docker.images import catalog
 from appswitch.features.docker.names import (
     CONTAINERS,
     KINDS,
@@ -53,6 +54,7 @@ def objects_of(engine_path: str, owner: str) -> dict[str, list[Document]]:
     """Return the objects that a copy has created, by kind, in the order in which they can be removed."""
     engine = DockerEngine(engine_path, contexts.TIMEOUT)
     found = {kind: engine.list(kind, f"{OWNER_LABEL}={owner}") for kind in KINDS}
+    found[catalog.IMAGES] = catalog.private_tags(engine, owner)
     return {kind: rows for kind, rows in found.items() if rows}
 
 

@@ -9,12 +9,13 @@ from contextlib import contextmanager
 import h11
 
 from appswitch.features.docker import endpoints, filters, replies
-from appswitch.features.docker.creation import SHARED_IMAGES, Creation
+from appswitch.features.docker.creation import Creation, field
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.engine import DockerEngine, EngineReply
 from appswitch.features.docker.exchange import JSON_HEADERS, Exchange, end_connection
+from appswitch.features.docker.images.routes import ImageRequest, with_real_repository
+from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.names import (
-    BUILT_IN_NETWORKS,
     CONTAINERS,
     NETWORKS,
     OWN_LABELS,
@@ -79,11 +80,14 @@ class _Request:
         self._part = part
         self._engine = DockerEngine(proxy.settings.engine)
         self._names = Names.of(proxy.settings)
+        self._images = ImageRequest(exchange, self._engine, proxy.settings.owner)
         self._warnings: list[str] = []
 
     def handle(self, method: str, target: str) -> None:
         call = ApiCall.parse(method, target)
         action, reference = endpoints.find(call)
+        if self._images.handle(call, self.find):
+            return
         if action is ProxyAction.WAIT and (start := self._proxy.tracker.recent_start(reference)):
             self._wait(call, start)
             return
@@ -117,8 +121,6 @@ class _Request:
                 self._connect(call, found)
             case ProxyAction.COMMIT:
                 self._commit(call)
-            case ProxyAction.BUILD:
-                self._build(call, target)
             case ProxyAction.EVENTS:
                 self._events(call)
             case ProxyAction.USAGE:
@@ -197,6 +199,7 @@ class _Request:
         body, creation = self._exchange.read_body(), Creation(self._proxy.settings, self)
         with _well_formed():
             if call.kind == CONTAINERS:
+                body["Image"] = self._images.for_container(field(body, "Image") or "", self._warn)
                 creation.container(body, call.get("name"), self._proxy.opened)
                 call = call.with_parameter("name", self._names.real(call.get("name")))
             elif call.kind == VOLUMES:
@@ -245,15 +248,8 @@ class _Request:
     def _commit(self, call: ApiCall) -> None:
         call = call.with_parameter("container", self._require(CONTAINERS, call.get("container"))["Id"])
         change = "LABEL " + " ".join(f'{label}=""' for label in OWN_LABELS)
+        call = with_real_repository(call, ImageTags(self._names.owner))
         self._relay(call._replace(query=(*call.query, ("changes", change))).target)
-
-    def _build(self, call: ApiCall, target: str) -> None:
-        if self._names.is_separate:
-            self._warn(f"this copy builds an image, and {SHARED_IMAGES}: put ${{APPSWITCH_APP}} into the tag")
-            mode = call.get("networkmode")
-            if mode and mode not in BUILT_IN_NETWORKS:
-                target = call.with_parameter("networkmode", name_of(self._require(NETWORKS, mode))).target
-        self._relay(target)
 
     def _events(self, call: ApiCall) -> None:
         real = filters.for_events(filters.parse(call.get("filters")), self._names)

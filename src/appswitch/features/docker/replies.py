@@ -3,6 +3,8 @@
 from collections.abc import Callable
 
 from appswitch.features.docker import ports
+from appswitch.features.docker.images import views
+from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.names import (
     BUILT_IN_NETWORKS,
     CONTAINERS,
@@ -24,6 +26,7 @@ def show(kind: str, document: Document, names: Names) -> Document:
     if kind == CONTAINERS:
         _show_ports(document)
         _show_container(document, names)
+        views.show_container(document, ImageTags(names.owner))
     elif kind == NETWORKS:
         for endpoint in (document.get("Containers") or {}).values():
             _change(endpoint, "Name", names.shown)
@@ -36,6 +39,8 @@ def show(kind: str, document: Document, names: Names) -> Document:
 
 def show_event(event: Document, names: Names) -> Document | None:
     """Rewrite and return an event, or return None if it is about an object that the copy cannot use."""
+    if not views.show_event(event, ImageTags(names.owner)):
+        return None
     actor = event.get("Actor") or {}
     attributes = actor.get("Attributes") or {}
     match event.get("Type"):
@@ -60,6 +65,7 @@ def show_statistics(sample: Document, names: Names) -> Document:
 
 def show_usage(usage: Document, names: Names) -> None:
     """Rewrite the reply of `docker system df`. Since version 1.52 of the API, its lists are one level down."""
+    views.show_usage(usage, ImageTags(names.owner))
     for kind, key, section in ((CONTAINERS, "Containers", "ContainerUsage"), (VOLUMES, "Volumes", "VolumeUsage")):
         for holder, name in ((usage, key), (usage.get(section) or {}, "Items")):
             if holder.get(name):

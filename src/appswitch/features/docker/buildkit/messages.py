@@ -6,9 +6,9 @@ The numbers are those of api/services/control/control.proto and sourcepolicy/pb/
 from functools import cache
 from typing import Any
 
-from appswitch.features.docker.settings import DockerError
-
 lazy from google.protobuf import descriptor_pb2, descriptor_pool, message, message_factory
+
+from appswitch.features.docker.settings import DockerError
 
 #: For each message, the number and the type of each field. A type in a list is repeated. A map is a list of pairs.
 _MESSAGES: dict[str, dict[str, tuple[int, str | list[str]]]] = {

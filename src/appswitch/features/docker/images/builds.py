@@ -14,7 +14,6 @@ from appswitch.features.docker.images.catalog import ImageCatalog
 from appswitch.features.docker.images.tags import ImageTags, with_tag
 from appswitch.features.docker.names import BUILT_IN_NETWORKS, CONTAINERS, NETWORKS, name_of
 from appswitch.features.docker.settings import DockerError, Document
-
 lazy from appswitch.features.docker.buildkit import solving
 
 #: Inspects the container or network that a client means, if the copy may use it.
@@ -89,7 +88,7 @@ def _dockerfile_changes(call: ApiCall, tags: ImageTags, own: Collection[str]) ->
 
 
 def _shown_progress(lines: Iterator[str], tags: ImageTags, unreachable: Collection[str]) -> Iterator[str]:
-    """Yield the lines with the client's names. End the build if it turns to the shared image of an `unreachable` tag."""
+    """Yield the lines with the client's names. End the build if it needs a private tag that is `unreachable`."""
     for line in lines:
         steps = []
         if line.startswith("{") and (unreachable or _TRACE in line):

@@ -33,6 +33,12 @@ def hidden_advice(name: str) -> str:
     )
 
 
+def private_tags(engine: DockerEngine, owner: str) -> list[Document]:
+    """Return a copy's private tags as objects. `Id` is the name that removes one, and `Name` the one to show."""
+    tags = ImageTags(owner)
+    return [{"Id": tags.real(name), "Name": name} for name in sorted(ImageCatalog(engine, tags).own_tags())]
+
+
 class ImageCatalog:
     """The images of one copy, for a client with the User-Agent `agent`."""
 
@@ -42,7 +48,7 @@ class ImageCatalog:
         self._agent = agent
 
     def find(self, reference: str, *, with_hidden: bool = False) -> FoundImage:
-        """Return the private image of a name, or else the shared one. Raises DockerError if the copy must not see it."""
+        """Return the private image of a name, or else the shared one. Raises DockerError if that is hidden."""
         if is_private(reference):
             raise DockerError(f"No such image: {with_tag(reference)}", 404)
         if own := self.own(reference):

@@ -12,7 +12,6 @@ from appswitch.features.docker.images import archives, builds, removal, transfer
 from appswitch.features.docker.images.catalog import IMAGES, ImageCatalog, hidden_advice
 from appswitch.features.docker.images.tags import ImageTags, familiar, is_private, repository_of, with_tag
 from appswitch.features.docker.settings import DockerError
-
 lazy from appswitch.features.docker.buildkit import connections
 
 _OK = EngineReply(200, JSON_HEADERS, b"")
