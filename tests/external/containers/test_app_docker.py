@@ -248,7 +248,7 @@ def test_what_cannot_be_separated_is_refused_or_named(desk):
         "docker network create --subnet 10.9.0.0/24 fixed": "fixed subnet 10.9.0.0/24",
         f"docker create -p 53:53/udp {BOX}": "53/udp cannot be published",
         f"docker create -p 192.0.2.1:80:80 {BOX}": "is an address of the machine",
-        f"{api}/v4.0.0/libpod/containers/prune": "Podman's own API",
+        f"{api}/v4.0.0/libpod/containers/prune": "page not found",  # Docker's own answer
         f"{api}/v1.41/volumes/outer/wipe": "is unknown, so it cannot be kept to this copy",
     }
     named = {

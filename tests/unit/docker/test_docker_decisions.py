@@ -61,13 +61,9 @@ def test_an_endpoint_is_found_however_it_is_written(request_line, action, refere
 @pytest.mark.parametrize(
     "request_line",
     [
-        "POST /v4.3.1/libpod/volumes/prune",
-        "GET /libpod/_ping",
-        "POST /containers/db/checkpoints",
         "DELETE /volumes",
-        "PATCH /networks/net",
         "POST /images/../volumes/prune",
-        "DELETE /containers/web%2Fdb",
+        "DELETE /containers/web%2F..%2Fdb",
     ],
 )
 def test_an_endpoint_that_could_reach_other_copies_is_refused(request_line):
@@ -89,9 +85,12 @@ def test_a_prune_is_limited_to_the_copy():
     assert filters.for_prune(given, FIX) == [
         {"label": [f"{PROJECT_LABEL}={FIX.prefix}shop", f"{OWNER_LABEL}={FIX.owner}"], "until": ["1h"]}
     ]
-    assert filters.for_prune({}, MAIN) == [{"label": [f"{OWNER_LABEL}={MAIN.owner}"]}, {"label!": [OWNER_LABEL]}]
-    with pytest.raises(DockerError, match="cannot spare"):
-        filters.for_prune({"label!": ["keep"]}, MAIN)
+    assert filters.for_prune({}, MAIN) == [
+        {"label": [f"{OWNER_LABEL}={MAIN.owner}"]},
+        {"label": [f"{OWNER_LABEL}="]},
+        {"label!": [OWNER_LABEL]},
+    ]
+    assert filters.for_prune({"label!": ["keep"]}, MAIN) == []
 
 
 @pytest.mark.parametrize("text", ["[1]", '{"label": 3}', "{"])

@@ -26,8 +26,11 @@ class ProxyAction(Enum):
     COMMIT = auto()  # the container in the query must be the copy's, and the image does not inherit our labels
     EVENTS = auto()  # the stream has only the copy's events
     USAGE = auto()  # like LIST, for several kinds of objects
+    UNKNOWN = auto()  # like PASS in the main copy; a separate one refuses it, because it may hold further names
+    PODMAN = auto()  # refused if the engine serves Podman's own API; Docker's engine answers that it does not
 
 
+#: The first row that matches counts. As in the engine, `{id}` may contain slashes, like the link `web/db`.
 #: Images and builds are in `images/routes.py`.
 ENDPOINTS = {
     "GET /containers/json": ProxyAction.LIST,
@@ -42,6 +45,9 @@ ENDPOINTS = {
     "POST /containers/{id}/wait": ProxyAction.WAIT,
     "GET /containers/{id}/stats": ProxyAction.STATISTICS,
     "POST /containers/{id}/rename": ProxyAction.RENAME,
+    "GET /containers/{id}/checkpoints": ProxyAction.PASS,
+    "POST /containers/{id}/checkpoints": ProxyAction.PASS,
+    "DELETE /containers/{id}/checkpoints/{checkpoint}": ProxyAction.PASS,
     "DELETE /containers/{id}": ProxyAction.PASS,
     "GET /containers/{id}/archive": ProxyAction.PASS,
     "HEAD /containers/{id}/archive": ProxyAction.PASS,
@@ -73,6 +79,10 @@ ENDPOINTS = {
     "GET /events": ProxyAction.EVENTS,
     "GET /system/df": ProxyAction.USAGE,
 }
+_ROUTES = [
+    (re.compile(row.replace("{id}", "(?P<id>.+)").replace("{checkpoint}", "[^/]+"), re.DOTALL), action)
+    for row, action in ENDPOINTS.items()
+]
 _VERSION = re.compile(r"v[0-9][0-9A-Za-z.-]*")
 
 
@@ -109,8 +119,10 @@ class ApiCall(NamedTuple):
         others = [pair for pair in self.query if pair[0] != key]
         return self._replace(query=(*others, (key, value)) if value else tuple(others))
 
-    def with_object(self, reference: str) -> ApiCall:
-        return self._replace(pieces=(self.kind, reference, *self.pieces[2:]))
+    def with_object(self, reference: str, replacement: str) -> ApiCall:
+        """Return the call with another name or ID in the place of `{id}`, which is now `reference`."""
+        rest = self.pieces[2 + reference.count("/") :]
+        return self._replace(pieces=(self.kind, *replacement.split("/"), *rest))
 
 
 class Endpoint(NamedTuple):
@@ -122,16 +134,22 @@ class Endpoint(NamedTuple):
 
 def find(call: ApiCall) -> Endpoint:
     """Return what to do with a call. Raises DockerError if it could reach the objects of another copy."""
-    path = "/".join(call.pieces)
+    if {".", ".."} & set(call.pieces):
+        raise unknown(call)
     if call.kind == "libpod":
-        raise DockerError("Podman's own API cannot be separated by copy: use the `docker` command", 501)
-    if (action := ENDPOINTS.get(f"{call.method} /{path}")) and "{id}" not in path:
-        return Endpoint(action)
-    if call.kind not in KINDS and not {".", ".."} & set(call.pieces):
+        return Endpoint(ProxyAction.PODMAN)
+    line = f"{call.method} /{'/'.join(call.pieces)}"
+    for route, action in _ROUTES:
+        if found := route.fullmatch(line):
+            return Endpoint(action, found.groupdict().get("id", ""))
+    if call.kind not in KINDS:
         return Endpoint(ProxyAction.PASS)
-    if call.pieces[1:] and (action := ENDPOINTS.get(f"{call.method} /{'/'.join(call.with_object('{id}').pieces)}")):
-        return Endpoint(action, call.pieces[1])
-    raise DockerError(
-        f"{call.method} /{path[:200]} is unknown, so it cannot be kept to this copy: run this command outside the copy",
-        501,
-    )
+    if not call.pieces[1:]:
+        raise unknown(call)
+    return Endpoint(ProxyAction.UNKNOWN, call.pieces[1])
+
+
+def unknown(call: ApiCall) -> DockerError:
+    """Return the refusal of a call that is not in the table."""
+    line = f"{call.method} /{'/'.join(call.pieces)[:200]}"
+    return DockerError(f"{line} is unknown, so it cannot be kept to this copy: run this command outside the copy", 501)

@@ -130,10 +130,10 @@ class DockerEngine:
         document: Document | None = None if reply.status in (400, 404) else reply.json()
         return document
 
-    def list(self, kind: str, label: str = "") -> list[Document]:
+    def list(self, kind: str, label: str = "", selection: filters.Filters | None = None) -> list[Document]:
         """Return the objects of a kind, even stopped containers. `label` is a KEY or KEY=VALUE that they must have."""
-        selection = filters.encode({"label": [label]} if label else {})
+        encoded = filters.encode((selection or {}) | ({"label": [label]} if label else {}))
         if kind == CONTAINERS:
-            return self.ask("GET", kind, "json", all="1", filters=selection) or []
-        found = self.ask("GET", kind, filters=selection)
+            return self.ask("GET", kind, "json", all="1", filters=encoded) or []
+        found = self.ask("GET", kind, filters=encoded)
         return (found["Volumes"] if kind == VOLUMES else found) or []

@@ -2,10 +2,11 @@
 
 import json
 import re
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from datetime import datetime
 
 from appswitch.features.docker import ports
-from appswitch.features.docker.names import OWNER_LABEL, PROJECT_LABEL, Names
+from appswitch.features.docker.names import CONTAINERS, OWNER_LABEL, PROJECT_LABEL, VOLUMES, Names, labels_of
 from appswitch.features.docker.settings import DockerError, Document
 
 Filters = dict[str, list[str]]
@@ -13,6 +14,11 @@ _LABEL, _NOT_LABEL = "label", "label!"
 #: The field of a listed port that each filter compares.
 PORT_FIELDS = {"publish": "PublicPort", "expose": "PrivatePort"}
 _PROJECT = f"{PROJECT_LABEL}="
+_ANONYMOUS_LABEL = "com.docker.volume.anonymous"
+_TRUE = frozenset(("1", "t", "T", "true", "True", "TRUE"))
+#: The units of Go's durations, such as `1h30m`. Microseconds may also be written with the micro sign or a Greek mu.
+_SECONDS = {"ns": 1e-9, "us": 1e-6, "\u00b5s": 1e-6, "\u03bcs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600}
+_DURATION_PART = rf"(\d+(?:\.\d*)?|\.\d+)({'|'.join(_SECONDS)})"
 
 
 def parse(text: str) -> Filters:
@@ -48,8 +54,9 @@ def for_events(filters: Filters, names: Names) -> Filters:
     return with_real_project(filters, names) | {key: [*filters[key], *map(names.real, filters[key])] for key in named}
 
 
-def matches_name(patterns: Sequence[str], names: Sequence[str]) -> bool:
-    """Apply a filter `name` to an object's shown names. The engine would also search the prefix."""
+def matches_name(patterns: Sequence[str], kind: str, shown: str) -> bool:
+    """Apply a filter `name` to an object's shown name. The engine would also search the prefix."""
+    names = [shown, f"/{shown}"] if kind == CONTAINERS else [shown]
     for pattern in patterns:
         try:
             if any(pattern == name or re.search(pattern, name) for name in names):
@@ -57,6 +64,18 @@ def matches_name(patterns: Sequence[str], names: Sequence[str]) -> bool:
         except re.error:  # the engine ignores such a pattern too
             continue
     return not patterns
+
+
+def take_ports(filters: Filters) -> Filters:
+    """Remove and return the filters that `matches_ports` must apply, because the engine would compare its own numbers.
+
+    A malformed one stays, so that the engine refuses it.
+    """
+    by_port = {key: filters[key] for key in PORT_FIELDS if key in filters}
+    values = (value for group in by_port.values() for value in group)
+    if "publish" not in by_port or not all(ports.range_of(value.partition("/")[0]) for value in values):
+        return {}
+    return {key: filters.pop(key) for key in by_port}
 
 
 def matches_ports(selection: Filters, rows: Sequence[Document]) -> bool:
@@ -69,11 +88,58 @@ def matches_ports(selection: Filters, rows: Sequence[Document]) -> bool:
 
 
 def for_prune(filters: Filters, names: Names) -> list[Filters]:
-    """Return the filters of the prunes that together remove what the copy lists. Raises DockerError."""
+    """Return the filters of the prunes that together remove what the copy lists, or none if no filters can do that."""
     filters = with_real_project(filters, names)
     own = [filters | {_LABEL: [*filters.get(_LABEL, ()), selector]} for selector in names.selectors]
     if names.is_separate:
         return own
-    if _NOT_LABEL in filters:  # the engine spares only what has all labels of this filter
-        raise DockerError("with the filter label!, a prune cannot spare the other copies: use label instead")
-    return [*own, filters | {_NOT_LABEL: [OWNER_LABEL]}]
+    if _NOT_LABEL in filters or names.kept_by_others:  # the engine spares only what has all labels of `label!`
+        return []
+    # A container has an empty owner if it was created outside all copies, from an image that a copy has committed.
+    emptied = filters | {_LABEL: [*filters.get(_LABEL, ()), f"{OWNER_LABEL}="]}
+    return [*own, emptied, filters | {_NOT_LABEL: [OWNER_LABEL]}]
+
+
+def prune_selection(
+    filters: Filters, kind: str, now: float, *, takes_named_volumes: bool
+) -> Callable[[Document], bool]:
+    """Return the test of whether the engine's prune would remove a listed object that is unused. Raises DockerError.
+
+    The engine must have accepted the filters. `now` is in seconds since the epoch.
+    """
+    if unknown := filters.keys() - {_LABEL, _NOT_LABEL, "until", "all"}:
+        raise DockerError(f"with the filter {min(unknown)}, this prune cannot spare the other copies: leave it out")
+    wanted, spared = list(filters.get(_LABEL, ())), filters.get(_NOT_LABEL)
+    if kind == VOLUMES and not (takes_named_volumes or _TRUE.intersection(filters.get("all", ()))):
+        wanted.append(_ANONYMOUS_LABEL)
+    until = min((_moment(text, now) for text in filters.get("until", ())), default=None)
+
+    def selects(row: Document) -> bool:
+        if (kind == VOLUMES and row.get("Options")) or row.get("ConfigOnly") or row.get("Ingress"):
+            return False
+        if until is not None and _moment(str(row.get("Created") or row["CreatedAt"]), now) > until:
+            return False
+        return _has_labels(row, wanted) and not (spared and _has_labels(row, spared))
+
+    return selects
+
+
+def _has_labels(row: Document, selectors: Sequence[str]) -> bool:
+    """Return whether an object has each of these labels, which are KEY or KEY=VALUE."""
+    labels = labels_of(row)
+    pairs = (selector.partition("=") for selector in selectors)
+    return all(key in labels and (not equals or labels[key] == value) for key, equals, value in pairs)
+
+
+def _moment(text: str, now: float) -> float:
+    """Return the seconds since the epoch for a duration before now, a date, or such seconds. Raises DockerError."""
+    if re.fullmatch(rf"[-+]?(?:{_DURATION_PART})+", text):
+        seconds = sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_DURATION_PART, text))
+        return now + seconds if text.startswith("-") else now - seconds
+    try:
+        if "-" not in text:
+            return float(text)
+        with_time = re.sub(r"^(\d+-\d+-\d+)(?=[-+Z])", r"\1T00", text)
+        return datetime.fromisoformat(with_time).timestamp()
+    except ValueError:
+        raise DockerError(f"the time {text[:200]!r} cannot be read: give a duration such as 24h") from None

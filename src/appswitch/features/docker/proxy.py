@@ -1,14 +1,16 @@
 """Serves the clients of a copy's socket, each in a thread of its own, as the table in `endpoints.py` says."""
 
+import itertools
 import os
 import socket
 import time
-from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from collections import deque
+from collections.abc import Callable, Collection
+from functools import partial
 
 import h11
 
-from appswitch.features.docker import endpoints, filters, replies
+from appswitch.features.docker import endpoints, filters, references, replies, shapes
 from appswitch.features.docker.creation import Creation, field
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.engine import DockerEngine, EngineReply
@@ -25,11 +27,11 @@ from appswitch.features.docker.names import (
     labels_of,
     name_of,
 )
+from appswitch.features.docker.prunes import Pruning
+from appswitch.features.docker.references import ABSENT, Referent
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
 from appswitch.features.docker.tracker import RecentStart, Tracker
 
-#: The engine's words for a missing object, which some clients look for.
-_NOT_FOUND = {CONTAINERS: "No such container: {}", VOLUMES: "get {}: no such volume", NETWORKS: "network {} not found"}
 #: The kind of object that each filter of `docker ps` names.
 _FILTERED_KINDS = {"before": CONTAINERS, "since": CONTAINERS, "volume": VOLUMES, "network": NETWORKS}
 
@@ -62,7 +64,7 @@ class Proxy:
         try:
             _Request(self, exchange, part).handle(method, target)
         except DockerError as error:
-            exchange.fail(DockerError(Names.of(self.settings).shown_text(str(error)), error.status))
+            exchange.fail(DockerError(_shown_message(Names.of(self.settings), str(error)), error.status))
         except OSError, h11.ProtocolError:
             raise
         except Exception as error:
@@ -82,6 +84,8 @@ class _Request:
         self._names = Names.of(proxy.settings)
         self._images = ImageRequest(exchange, self._engine, proxy.settings.owner)
         self._warnings: list[str] = []
+        #: The volumes that the request has named, and that are another copy's.
+        self._taken_volumes: list[str] = []
 
     def handle(self, method: str, target: str) -> None:
         call = ApiCall.parse(method, target)
@@ -91,13 +95,25 @@ class _Request:
         if action is ProxyAction.WAIT and (start := self._proxy.tracker.recent_start(reference)):
             self._wait(call, start)
             return
+        if action is ProxyAction.UNKNOWN and self._names.is_separate:
+            raise endpoints.unknown(call)
         found: Document = {}
         if reference:
-            found = self._require(call.kind, reference)
-            call = call.with_object(found.get("Id") or found["Name"])
+            referent = self._resolve(call.kind, reference)
+            # What follows the kind in an unknown call may be no name at all, but a verb for all objects.
+            is_verb = action is ProxyAction.UNKNOWN and not referent.found
+            call = call.with_object(reference, ABSENT + reference if is_verb else referent.spelling)
             target = call.target
+            if referent.found is None and action is not ProxyAction.CONNECT:
+                action = ProxyAction.PASS
+            # The engine may connect a container to a network that it does not have yet, such as a swarm's.
+            found = referent.found or {"Name": referent.spelling}
         match action:
-            case ProxyAction.PASS | ProxyAction.WAIT:
+            case ProxyAction.PASS | ProxyAction.WAIT | ProxyAction.UNKNOWN:
+                self._relay(target)
+            case ProxyAction.PODMAN:
+                if self._engine.request(ApiCall("GET", "", ("libpod", "_ping"))).status != 404:
+                    raise DockerError("Podman's own API cannot be separated by copy: use the `docker` command", 501)
                 self._relay(target)
             case ProxyAction.LIST:
                 self._list(call)
@@ -116,7 +132,7 @@ class _Request:
             case ProxyAction.STATISTICS:
                 self._stream(call, lambda sample: replies.show_statistics(sample, self._names))
             case ProxyAction.RENAME:
-                self._relay(call.with_parameter("name", self._names.real(call.get("name"))).target)
+                self._relay(self._with_new_name(call).target)
             case ProxyAction.CONNECT:
                 self._connect(call, found)
             case ProxyAction.COMMIT:
@@ -132,21 +148,28 @@ class _Request:
 
     def find(self, kind: str, reference: str) -> Document | None:
         """Inspect the object that a client means by a name or an ID, if the copy may use it."""
-        names, found = self._names, None
-        for candidate in dict.fromkeys([names.real(reference), reference.removeprefix("/")]):
-            found = self._engine.inspect(kind, candidate)
-            if found and replies.is_listed(kind, found, names, is_selected=True):
-                return found
-        is_external = (
-            found and kind != CONTAINERS and not names.owner_of(found) and PROJECT_LABEL not in labels_of(found)
-        )
-        if is_external:
+        return self._resolve(kind, reference).found
+
+    def _resolve(self, kind: str, reference: str) -> Referent:
+        referent = references.resolve(self._engine, self._names, kind, reference)
+        if kind == VOLUMES and referent.is_taken:
+            self._taken_volumes.append(reference)
+        hidden = referent.hidden
+        if (
+            hidden
+            and kind != CONTAINERS
+            and not self._names.owner_of(hidden)
+            and PROJECT_LABEL not in labels_of(hidden)
+        ):
             noun = kind.removesuffix("s")
             self._warn(
                 f"the machine's {noun} {reference} is not this copy's, which needs its own: if it is external to "
                 f"Compose, run `appswitch app run -- docker {noun} create {reference}`"
             )
-        return None
+        return referent
+
+    def _with_new_name(self, call: ApiCall) -> ApiCall:
+        return call.with_parameter("name", references.new_name(self._engine, self._names, CONTAINERS, call.get("name")))
 
     def image(self, reference: str) -> Document | None:
         return self._engine.inspect("images", reference)
@@ -157,11 +180,6 @@ class _Request:
     def choose_port(self, candidates: range) -> int:
         return self._proxy.tracker.choose_port(candidates)
 
-    def _require(self, kind: str, reference: str) -> Document:
-        if (found := self.find(kind, reference)) is None:
-            raise DockerError(_NOT_FOUND[kind].format(reference), 404)
-        return found
-
     def _warn(self, text: str) -> None:
         self._warnings.append(text)
         self._proxy.warn(self._part, text)
@@ -169,43 +187,58 @@ class _Request:
     # actions ----------------------------------------------------------------------------------------
 
     def _relay(self, target: str) -> None:
-        self._exchange.relay(self._engine, target, self._names.shown_text)
+        self._exchange.relay(self._engine, target, partial(_shown_message, self._names))
 
     def _list(self, call: ApiCall) -> None:
         kind, names = call.kind, self._names
         given = filters.parse(call.get("filters"))
-        patterns = given.pop("name", [])
-        has_moved_ports = kind == CONTAINERS and "publish" in given  # the engine would compare its own numbers
-        by_port = {key: given.pop(key) for key in given.keys() & filters.PORT_FIELDS if has_moved_ports}
+        is_selected = filters.has_project(given) or (kind == NETWORKS and "name" in given)
+        patterns = given.pop("name", []) if names.is_separate else []
+        by_port = filters.take_ports(given) if kind == CONTAINERS else {}
         real = filters.with_real_project(given, names)
         for key in real.keys() & _FILTERED_KINDS if kind == CONTAINERS else ():
-            real[key] = [name_of(self.find(_FILTERED_KINDS[key], each) or {"Name": each}) for each in real[key]]
+            real[key] = [self._filtered_name(_FILTERED_KINDS[key], each) for each in real[key]]
         limit = int(text) if (text := call.get("limit")).isascii() and text.isdigit() and text[9:] == "" else 0
         if limit:  # the engine would count the other copies' containers too
             call = call.with_parameter("limit", "").with_parameter("all", "1")
         reply = self._engine.request(call.with_parameter("filters", filters.encode(real)))
         document = reply.json()
-        is_selected = filters.has_project(given) or (kind == NETWORKS and bool(patterns))
         rows = (document["Volumes"] if kind == VOLUMES else document) or []
         rows = [row for row in rows if replies.is_listed(kind, row, names, is_selected=is_selected)]
         if kind == CONTAINERS and is_selected:
             self._proxy.tracker.use(rows, self._part, is_listing=True)
         rows = [replies.show(kind, row, names) for row in rows]
-        rows = [row for row in rows if filters.matches_name(patterns, [name_of(row), *(row.get("Names") or ())])]
+        rows = [row for row in rows if filters.matches_name(patterns, kind, name_of(row))]
         rows = [row for row in rows if filters.matches_ports(by_port, row.get("Ports") or ())]
         self._exchange.reply(reply, document | {"Volumes": rows} if kind == VOLUMES else rows[: limit or None])
 
+    def _filtered_name(self, kind: str, value: str) -> str:
+        """Return the engine's form of a value of a filter of `docker ps`."""
+        if kind == VOLUMES and value.startswith("/"):  # it is the path of a mount
+            return value
+        referent = self._resolve(kind, value)
+        if referent.found:
+            return name_of(referent.found)
+        return referent.spelling if kind == CONTAINERS else value
+
     def _create(self, call: ApiCall) -> None:
         body, creation = self._exchange.read_body(), Creation(self._proxy.settings, self)
-        with _well_formed():
-            if call.kind == CONTAINERS:
-                body["Image"] = self._images.for_container(field(body, "Image") or "", self._warn)
-                creation.container(body, call.get("name"), self._proxy.opened)
-                call = call.with_parameter("name", self._names.real(call.get("name")))
-            elif call.kind == VOLUMES:
+        shapes.check(body, shapes.CREATIONS[call.kind])
+        if call.kind == CONTAINERS:
+            body["Image"] = self._images.for_container(field(body, "Image") or "", self._warn)
+            creation.container(body, call.get("name"), self._proxy.opened)
+            call = self._with_new_name(call)
+        else:
+            name = field(body, "Name") or ""
+            if call.kind == VOLUMES:
                 creation.volume(body)
             else:
                 creation.network(body)
+            body["Name"] = references.new_name(self._engine, self._names, call.kind, name)
+            if call.kind == VOLUMES and not self._names.is_separate:
+                self._resolve(VOLUMES, name)
+        if self._taken_volumes:  # the engine would use the volume that has the name
+            raise DockerError(f"the volume {self._taken_volumes[0]} belongs to another copy: choose another name", 409)
         for volume in creation.new_volumes:
             self._engine.request(ApiCall("POST", "", (VOLUMES, "create")), volume).json()
         reply = self._engine.request(call, body)
@@ -221,13 +254,14 @@ class _Request:
         self._exchange.reply(reply, document)
 
     def _prune(self, call: ApiCall) -> None:
-        self._exchange.read_body()
-        passes = filters.for_prune(filters.parse(call.get("filters")), self._names)
-        reports = []
-        for each in passes:
-            reply = self._engine.request(call.with_parameter("filters", filters.encode(each)))
-            reports.append(reply.json())
-        self._exchange.reply(reply, replies.merge_prunes(reports, self._names))
+        pruning = Pruning(self._engine, self._names, call)
+        messages = pruning.messages()
+        first = next(messages)
+        if pruning.is_streamed:
+            self._exchange.stream(pruning.headers, itertools.chain([first], messages))
+        else:
+            deque(messages, maxlen=0)
+            self._exchange.reply(EngineReply(200, pruning.headers, b""), pruning.report)
 
     def _start(self, call: ApiCall, container: Document) -> None:
         body = self._exchange.read_body()
@@ -236,8 +270,12 @@ class _Request:
 
     def _connect(self, call: ApiCall, network: Document) -> None:
         body = self._exchange.read_body()
-        with _well_formed():
+        shapes.check(body, shapes.CONNECTION)
+        container = self._resolve(CONTAINERS, field(body, "Container") or "")
+        if container.found:
             Creation(self._proxy.settings, self).connection(body, network, connects=call.pieces[-1] == "connect")
+        # With `Force`, the engine also disconnects the endpoint that a container has left behind.
+        body["Container"] = container.spelling
         self._reply_or_raise(self._engine.request(call, body))
 
     def _reply_or_raise(self, reply: EngineReply) -> None:
@@ -246,7 +284,7 @@ class _Request:
         self._exchange.reply(reply)
 
     def _commit(self, call: ApiCall) -> None:
-        call = call.with_parameter("container", self._require(CONTAINERS, call.get("container"))["Id"])
+        call = call.with_parameter("container", self._resolve(CONTAINERS, call.get("container")).spelling)
         change = "LABEL " + " ".join(f'{label}=""' for label in OWN_LABELS)
         call = with_real_repository(call, ImageTags(self._names.owner))
         self._relay(call._replace(query=(*call.query, ("changes", change))).target)
@@ -259,7 +297,7 @@ class _Request:
     def _wait(self, call: ApiCall, start: RecentStart) -> None:
         """Wait for a container that removes itself. If it has done so during our delay, its event has the exit code."""
         try:
-            self._stream(call.with_object(start.id), lambda result: result)
+            self._stream(call, lambda result: result)
         except DockerError as error:
             if error.status != 404:
                 raise
@@ -280,10 +318,5 @@ class _Request:
             self._exchange.stream(stream.headers, filter(None, map(show, stream.documents())), stream.sock)
 
 
-@contextmanager
-def _well_formed() -> Iterator[None]:
-    """Turn the errors that a field of the wrong type causes into a DockerError."""
-    try:
-        yield
-    except (TypeError, AttributeError, ValueError, LookupError) as error:
-        raise DockerError(f"a field of the request has the wrong type ({error})") from None
+def _shown_message(names: Names, message: str) -> str:
+    return names.shown_text(message).replace(ABSENT, "")

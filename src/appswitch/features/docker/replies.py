@@ -78,8 +78,10 @@ def merge_prunes(reports: list[Document], names: Names) -> Document:
     for key, value in (item for report in reports for item in report.items()):
         if isinstance(value, int):
             merged[key] = merged.get(key, 0) + value
+        elif value:
+            merged[key] = [*(merged.get(key) or ()), *map(names.shown, value)]
         else:
-            merged[key] = [*merged.get(key, ()), *map(names.shown, value or ())]
+            merged.setdefault(key, value)
     return merged
 
 
