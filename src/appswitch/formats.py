@@ -44,6 +44,10 @@ Files that outlive a switch:
     its record               0.9.0                       app/store/earlier_files.py
     its labels and prefix    0.9.0                       features/docker/names.py
     its private image tags   0.10.0                      features/docker/images/tags.py
+    its long names           0.10.0                      features/docker/names.py
+    its label of subnets     0.10.0                      features/docker/subnets.py
+    its label of a socket    0.10.0                      features/docker/socket_mounts.py
+    its label of a doorway   0.10.0                      features/docker/gateway_routes.py
     the containers it used   0.9.0                       features/docker/usage.py
     its Docker status        0.9.0                       app/store/docker_status.py
 

@@ -152,14 +152,14 @@ def test_only_the_copys_own_containers_reach_its_parts(desk):
         copy.inside(f"docker network create net; {run} -d --name idle --network net {BOX} {IDLE}")
     assert main.inside(f"{run} --rm --network net {BOX} {call}") == "shop"
     assert fix.inside(f"{run} --rm --network net {BOX} {call}") == "fix"
-    assert "all copies share Docker's default one" in fix.refusal_inside(f"{run} --rm {BOX} {call}")
 
     [network] = desk.real("network") - {"net"}
-    gateway = main.sh(f"docker network inspect -f '{{{{(index .IPAM.Config 0).Gateway}}}}' {network}")
+    gateway = fix.inside("docker exec idle grep host.docker.internal /etc/hosts").split()[0]
     get = f"curl -fsS -m 20 http://{gateway}:8000/me"
     assert fix.inside(f"docker exec idle {get}") == "fix"
     for stranger in ("env", f"docker run -v /usr:/usr:ro --rm --network {network} {BOX}", "docker exec idle"):
         assert "curl: (" in main.refusal(f"{stranger} {get}")
+    fix.down()
 
 
 @pytest.mark.security
@@ -245,14 +245,12 @@ def test_what_cannot_be_separated_is_refused_or_named(desk):
     api = "curl -sS --unix-socket ${DOCKER_HOST#unix://} -X POST http://docker"
     refused = {
         f"docker create --network host {BOX}": "has the machine's localhost",
-        "docker network create --subnet 10.9.0.0/24 fixed": "fixed subnet 10.9.0.0/24",
-        f"docker create -p 53:53/udp {BOX}": "53/udp cannot be published",
         f"docker create -p 192.0.2.1:80:80 {BOX}": "is an address of the machine",
         f"{api}/v4.0.0/libpod/containers/prune": "page not found",  # Docker's own answer
         f"{api}/v1.41/volumes/outer/wipe": "is unknown, so it cannot be kept to this copy",
     }
     named = {
-        f"docker create -v ${{DOCKER_HOST#unix://}}:/s {BOX}": "a container gets this copy's socket",
+        f"docker create -u 1 -v ${{DOCKER_HOST#unix://}}:/s {BOX}": "a container gets this copy's socket",
         f"docker create -v /run:/s:ro {BOX}": "controls the containers of all copies",
         f"docker create -v {main.path}:/s {BOX}": "lies outside this worktree",
         f"docker create -v outer:/s {BOX}": "the machine's volume outer is not this copy's",

@@ -150,9 +150,9 @@ def test_publishing_all_ports_keeps_them_off_the_machines_addresses(desk):
     fix.up()
     run = f"docker run -d --name web -P --expose 80 --expose 53/udp {BOX} httpd -f -h /www"
     output = fix.inside(f"{run}; until_ok curl -fsS localhost:$(docker port web 80 | cut -d: -f2)")
-    assert "53/udp is not published" in output
     assert output.endswith("hello")
-    assert re.fullmatch(r"80/tcp -> 127\.0\.0\.1:\d+", fix.sh("docker port $(docker ps -q)"))
+    published = re.sub(r":\d+", "", fix.sh("docker port $(docker ps -q) | sort")).splitlines()
+    assert published == ["53/udp -> 127.0.0.1", "80/tcp -> 127.0.0.1"]
 
 
 def test_links_and_shared_namespaces_stay_in_the_copy(desk):

@@ -136,8 +136,7 @@ def test_the_main_copy_keeps_what_a_worktree_cannot_have_and_is_told():
     creation = create(MAIN, body, opened=[8025])
     assert body["HostConfig"]["PortBindings"] == bindings | {"81/tcp": [{"HostIp": "127.0.0.1", "HostPort": ""}]}
     assert body["HostConfig"]["Binds"] == ["/srv:/srv", "v:/v"]
-    assert ["host's network" in creation.warnings[0], "53/udp" in creation.warnings[1]] == [True, True]
-    assert len(creation.warnings) == 2
+    assert ["host's network" in warning for warning in creation.warnings] == [True]
 
 
 def test_requested_ports_lead_to_the_one_that_the_engine_has_chosen():

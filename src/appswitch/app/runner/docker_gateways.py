@@ -1,4 +1,7 @@
-"""Opens the ports of a copy's parts at the gateways of its containers' networks, which are addresses of the machine."""
+"""Opens the ports of a copy's parts at the gateways of its containers' networks, where those are the machine's.
+
+The proxy opens them itself at its doorways, so it is also told their numbers.
+"""
 
 import errno
 import socket
@@ -17,9 +20,13 @@ class GatewayPorts:
         self._send = send
         self._warn = warn
         self._open: set[tuple[str, int]] = set()
+        self._told: list[int] = []
 
     def update(self, gateways: Collection[str], ports: Collection[int]) -> None:
         """Give the proxy a listener for each gateway and port, and make it close all others."""
+        if (served := sorted(ports) if gateways else []) != self._told:
+            self._told = served
+            self._send({"op": "ports", "ports": self._told}, ())
         wanted = set(product(gateways, ports))
         for address, port in self._open - wanted:
             self._send({"op": "close", "address": address, "port": port}, ())

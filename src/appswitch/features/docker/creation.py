@@ -1,18 +1,20 @@
 """Rewrites the requests that create a container, volume or network, or that connect two. It does no I/O itself."""
 
-import ipaddress
 import json
 import os
 from collections.abc import Collection
 from typing import Any, Protocol
 
-from appswitch.features.docker import ports
+from appswitch.features.docker import ports, socket_mounts, subnets
+from appswitch.features.docker.gateway_routes import DEFAULT_BRIDGE, GatewayRoute
 from appswitch.features.docker.names import (
     BUILT_IN_NETWORKS,
     CONTAINERS,
     GATEWAY_LABEL,
     NETWORKS,
     PORTS_LABEL,
+    SOCKET_LABEL,
+    SUBNETS_LABEL,
     VOLUMES,
     Names,
     name_of,
@@ -35,6 +37,12 @@ class EngineLookups(Protocol):
 
     def choose_port(self, candidates: range) -> int:
         """Return a port of the copy for a new container."""
+
+    def route_on(self, network: Document) -> GatewayRoute | None:
+        """Return what stands in for `host-gateway` on an inspected network, if anything can."""
+
+    def is_engine_local(self) -> bool:
+        """Return whether the engine can mount the copy's socket."""
 
 
 def field(document: Document, key: str) -> Any:
@@ -63,22 +71,36 @@ class Creation:
         self._lookups = lookups
         self.warnings: list[str] = []
         self.new_volumes: list[Document] = []
+        #: Whether the container could use the copy's socket, and the path in whose place it has got that.
+        self._can_be_served = False
+        self._asked_socket = ""
 
     def volume(self, body: Document) -> None:
-        self._name_and_label(body)
+        body["Name"] = self._names.real(field(body, "Name") or "")
+        body["Labels"] = self._names.real_labels(field(body, "Labels"))
         self._check_device(field(body, "DriverOpts"))
 
     def network(self, body: Document) -> None:
-        for config in field(field(body, "IPAM") or {}, "Config") or ():
-            if self._names.is_separate and (subnet := field(config, "Subnet")):
-                raise DockerError(f"only one copy could have the fixed subnet {subnet}: let Docker choose the subnet")
-        self._name_and_label(body)
+        body["Name"] = self._names.real_in_dns(field(body, "Name") or "")
+        body["Labels"] = self._names.real_labels(field(body, "Labels"))
+        configs = field(field(body, "IPAM") or {}, "Config") or []
+        fixed = [subnet for config in configs if (subnet := field(config, "Subnet"))]
+        if not fixed or not self._names.is_separate:
+            return
+        if (field(body, "Driver") or "") not in subnets.VIRTUAL_DRIVERS:
+            raise DockerError(
+                f"only one copy could have the subnet {fixed[0]} of a {body['Driver']} network: use a bridge network"
+            )
+        body["Labels"][SUBNETS_LABEL] = json.dumps(configs)
+        body["IPAM"]["Config"] = subnets.replaced(fixed, body["Name"])
+        self.warnings.append(f"only one copy could have the fixed subnet {fixed[0]}, so this one gets another")
 
     def connection(self, body: Document, network: Document, *, connects: bool) -> None:
         """Rewrite a request that connects a container to an inspected network, or disconnects it."""
         container = self._container(field(body, "Container") or "")
         body["Container"] = container["Id"]
         if connects and network["Name"] not in BUILT_IN_NETWORKS:
+            _check_address(_table(body, "EndpointConfig"), network)
             self._endpoint(_table(body, "EndpointConfig"), self._names.shown(name_of(container)), network["Name"])
 
     def container(self, body: Document, name: str, opened: Collection[int]) -> None:
@@ -87,13 +109,12 @@ class Creation:
         image = self._lookups.image(field(body, "Image") or "") or {}
         self._networks(body, host, name.removeprefix("/"))
         self._mounts(body, host, image)
-        # Both labels are always set, because a container would otherwise inherit them from its image.
-        own = {PORTS_LABEL: self._ports(body, host, image, opened), GATEWAY_LABEL: self._host_gateway(host)}
+        own = {  # these are always set, because a container would otherwise inherit them from its image
+            PORTS_LABEL: self._ports(body, host, image, opened),
+            GATEWAY_LABEL: self._host_gateway(body, host),
+            SOCKET_LABEL: self._asked_socket,
+        }
         body["Labels"] = self._names.real_labels(field(body, "Labels")) | own
-
-    def _name_and_label(self, body: Document) -> None:
-        body["Name"] = self._names.real(field(body, "Name") or "")
-        body["Labels"] = self._names.real_labels(field(body, "Labels"))
 
     def _container(self, reference: str) -> Document:
         if (found := self._lookups.find(CONTAINERS, reference)) is None:
@@ -109,26 +130,29 @@ class Creation:
             problem = "a container on the host's network has the machine's localhost, not this copy's"
             if self._names.is_separate:
                 raise DockerError(f"{problem}: publish its ports instead")
-            self.warnings.append(problem)
+            self.warnings.append(f"{problem}, which gets only the TCP ports that the container exposes")
         for key in ("NetworkMode", "PidMode", "IpcMode"):
             if (value := field(host, key) or "").startswith(_OF_CONTAINER):
                 host[key] = _OF_CONTAINER + self._container(value.removeprefix(_OF_CONTAINER))["Id"]
         if not self._names.is_separate:
             return
         self._links(host)
-        real = {self._network_name(key): endpoint or {} for key, endpoint in endpoints.items()}
+        real = {self._network_name(key, endpoint or {}): endpoint or {} for key, endpoint in endpoints.items()}
         if mode not in BUILT_IN_NETWORKS and not mode.startswith(_OF_CONTAINER):
-            host["NetworkMode"] = self._network_name(mode)
+            host["NetworkMode"] = self._network_name(mode, {})
             real = real or {host["NetworkMode"]: {}}
         for network in real.keys() - BUILT_IN_NETWORKS:
             self._endpoint(real[network], name, network)
         body["NetworkingConfig"]["EndpointsConfig"] = real
 
-    def _network_name(self, reference: str) -> str:
+    def _network_name(self, reference: str, endpoint: Document) -> str:
+        """Return the engine's name of the network that a container joins with these settings."""
         if reference in BUILT_IN_NETWORKS:
             return reference
-        found = self._lookups.find(NETWORKS, reference)
-        return name_of(found) if found else self._names.real(reference)
+        if (found := self._lookups.find(NETWORKS, reference)) is None:
+            return self._names.real_in_dns(reference)
+        _check_address(endpoint, found)
+        return name_of(found)
 
     def _endpoint(self, endpoint: Document, name: str, network: str) -> None:
         """Let the network's other containers resolve the names that the client knows, also as NAME.NETWORK."""
@@ -142,7 +166,7 @@ class Creation:
         def real(link: str) -> str:
             target, _, alias = link.partition(":")
             found = self._lookups.find(CONTAINERS, target)
-            return f"{name_of(found) if found else self._names.real(target)}:{alias or target}"
+            return f"{name_of(found) if found else self._names.real_in_dns(target)}:{alias or target}"
 
         if links := field(config, "Links"):
             config["Links"] = list(map(real, links))
@@ -162,41 +186,46 @@ class Creation:
         for binding in (each for group in moved.values() for each in group):
             if len(candidates := ports.range_of(str(binding.get("HostPort")))) > 1:
                 binding["HostPort"] = str(self._lookups.choose_port(candidates))
-        for inner in (each for each in bindings if bindings[each] and not ports.is_tcp(each)):
-            self.warnings.append(f"the port {inner} is only on the machine, because a copy has only TCP ports")
+        for inner in (each for each in bindings if bindings[each] and ports.protocol_of(each) == "sctp"):
+            self.warnings.append(f"the port {inner} is only on the machine, because a copy has only TCP and UDP ports")
         return json.dumps(moved) if moved else ""
 
     def _publish_all(self, bindings: ports.Bindings, exposed: Collection[str]) -> None:
-        """Add a binding for each exposed TCP port that has none."""
+        """Add a binding for each exposed port that has none."""
         bound = {ports.with_protocol(inner) for inner, group in bindings.items() if group}
         for inner in sorted(set(map(ports.with_protocol, exposed)) - bound):
-            if ports.is_tcp(inner):
-                bindings[inner] = [{"HostIp": "", "HostPort": ""}]
-            else:
-                self.warnings.append(f"the port {inner} is not published, because a copy has only TCP ports")
+            bindings[inner] = [{"HostIp": "", "HostPort": ""}]
 
-    def _host_gateway(self, host: Document) -> str:
-        """Replace `host-gateway` by the gateway of the container's network, and return the value of GATEWAY_LABEL."""
+    def _host_gateway(self, body: Document, host: Document) -> str:
+        """Replace `host-gateway` by an address that leads to the copy, and return the value of GATEWAY_LABEL."""
         entries = field(host, "ExtraHosts") or []
         calling = [entry for entry in entries if entry.endswith((f":{_HOST_GATEWAY}", f"={_HOST_GATEWAY}"))]
         mode = host.get("NetworkMode") or "default"
-        if not calling or mode in ("host", "none"):
+        if not calling or mode in ("host", "none") or mode.startswith(_OF_CONTAINER):
             return ""
-        network = None if mode in BUILT_IN_NETWORKS else self._lookups.find(NETWORKS, mode)
-        if network is None or network["Name"] in BUILT_IN_NETWORKS or not (gateway := _gateway_of(network)):
-            raise DockerError(
-                f"{_HOST_GATEWAY} leads to this copy only on a bridge network of its own, because all copies share "
-                "Docker's default one: run `docker network create NAME`, and add --network NAME"
-            )
-        host["ExtraHosts"] = [
-            each.removesuffix(_HOST_GATEWAY) + gateway if each in calling else each for each in entries
-        ]
-        return f"{network['Id']} {gateway}"
+        references = [DEFAULT_BRIDGE if mode == "default" else mode, *body["NetworkingConfig"]["EndpointsConfig"]]
+        networks = filter(None, (self._lookups.find(NETWORKS, each) for each in references))
+        if route := next(filter(None, map(self._lookups.route_on, networks)), None):
+            host["ExtraHosts"] = [
+                each.removesuffix(_HOST_GATEWAY) + route.address if each in calling else each for each in entries
+            ]
+            return route.label
+        problem = f"{_HOST_GATEWAY} leads to this copy only on a bridge network of this machine"
+        if self._names.is_separate:
+            raise DockerError(f"{problem}, which {mode} is not: use such a network, or remove that entry")
+        self.warnings.append(f"{problem}, so this container does not reach the parts")
+        return ""
 
     # mounts -----------------------------------------------------------------------------------------
 
     def _mounts(self, body: Document, host: Document, image: Document) -> None:
         """Give each volume the copy's name and label. An anonymous one can get a label only as a mount."""
+        self._can_be_served = socket_mounts.can_be_served(
+            field(body, "User") or (image.get("Config") or {}).get("User") or "",
+            field(field(host, "RestartPolicy") or {}, "Name") or "",
+            field(host, "CapAdd") or [],
+            [] if field(host, "Privileged") else field(host, "CapDrop") or [],
+        )
         driver = field(host, "VolumeDriver") or ""
         binds = field(host, "Binds") or []
         mounts = field(host, "Mounts") or []
@@ -250,13 +279,16 @@ class Creation:
     def _bound_path(self, path: str, *, is_writable: bool) -> str:
         """Return the path to mount, and warn if it is shared.
 
-        In a separate copy, a container gets the copy's socket for any of Docker's. At the engine's, the names that it
-        knows would be the main folder's. The main copy's containers get the engine's, as they may outlast the copy.
+        A container gets the copy's socket for any of Docker's, because the engine's shows all copies. One of the main
+        copy keeps the engine's if the copy's could not serve it.
         """
         real_path, engine = self._lookups.real_path(path), self._lookups.real_path(self._settings.engine)
         if real_path.endswith(SOCKET_SUFFIX) or real_path in (engine, self._lookups.real_path(DEFAULT_SOCKET)):
-            if self._names.is_separate:
-                self.warnings.append(f"at {path}, a container gets this copy's socket, which it can use only as root")
+            if self._names.is_separate and not self._can_be_served:
+                limits = "which it can use only as root, and while the copy is up"
+                self.warnings.append(f"at {path}, a container gets this copy's socket, {limits}")
+            if self._names.is_separate or (self._can_be_served and self._lookups.is_engine_local()):
+                self._asked_socket = path
                 return self._settings.socket
             if real_path.endswith(SOCKET_SUFFIX):
                 path, real_path = self._settings.engine, engine
@@ -271,10 +303,10 @@ def _contains(folder: str, path: str) -> bool:
     return f"{path}/".startswith(f"{folder.rstrip('/')}/")
 
 
-def _gateway_of(network: Document) -> str:
-    """Return the machine's IPv4 address on a bridge network, or "" if it has none."""
-    for config in (network["IPAM"].get("Config") or ()) if network["Driver"] == "bridge" else ():
-        if "." in config.get("Subnet", ""):
-            first = ipaddress.ip_network(config.get("IPRange") or config["Subnet"], strict=False)[1]
-            return str(config.get("Gateway") or first).partition("/")[0]
-    return ""
+def _check_address(endpoint: Document, network: Document) -> None:
+    """Refuse a container's fixed address on a network that has not got its fixed subnet."""
+    config = field(endpoint, "IPAMConfig") or {}
+    if subnets.is_replaced(network) and (address := field(config, "IPv4Address") or field(config, "IPv6Address")):
+        raise DockerError(
+            f"only one copy could have the fixed address {address}: leave it out, and call the container by its name"
+        )

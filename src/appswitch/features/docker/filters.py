@@ -51,7 +51,8 @@ def with_real_project(filters: Filters, names: Names) -> Filters:
 def for_events(filters: Filters, names: Names) -> Filters:
     """Return filters that also match the real names. An event must match only one of a key's values."""
     named = [key for key in ("container", "volume", "network") if key in filters]
-    return with_real_project(filters, names) | {key: [*filters[key], *map(names.real, filters[key])] for key in named}
+    real = {key: [form for name in filters[key] for form in (name, *names.real_forms(name))] for key in named}
+    return with_real_project(filters, names) | real
 
 
 def matches_name(patterns: Sequence[str], kind: str, shown: str) -> bool:

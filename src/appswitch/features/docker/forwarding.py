@@ -1,4 +1,4 @@
-"""Forwards TCP connections in the proxy's main thread: from the copy to its containers, and from those to its parts.
+"""Forwards TCP and UDP in the proxy's main thread: from the copy to its containers, and from those to their gateway.
 
 The proxy runs with the options of a forwarder, so for it `localhost` is the machine's. The unspecified address still
 leads to the copy's own.
@@ -9,13 +9,14 @@ import errno
 import os
 import queue
 import socket
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from appswitch.features.docker.ports import Place
+from appswitch.features.docker.datagrams import DatagramPort, FindServer
+from appswitch.features.docker.ports import TCP, Place
 from appswitch.features.forward.dial import Dial
 from appswitch.gateway.splice import Splices
 from appswitch.linux.events.acceptor import Acceptor
@@ -24,7 +25,8 @@ from appswitch.peer import tcp
 
 _Address = tuple[str, int]
 _BACKLOG = 65535  # the kernel lowers it to net.core.somaxconn
-_OWN_LOCALHOST = ("0.0.0.0", "::")
+#: As the address of a server, this stands for the copy's localhost in both families.
+OWN_LOCALHOST = "0.0.0.0"
 #: The number of clients at gateways that are checked at once. Further ones wait.
 _MAX_CHECKS = 4
 
@@ -38,15 +40,15 @@ class PortForwarding:
         self._has_ipv6 = socket.has_dualstack_ipv6()
         self._targets: Mapping[Place, _Address] = {}
         self._reserved: set[Place] = set()
-        self._published: dict[Place, Acceptor] = {}
-        self._at_gateways: dict[_Address, Acceptor] = {}
+        self._published: dict[Place, Acceptor | DatagramPort] = {}
+        self._at_gateways: dict[Place, Acceptor | DatagramPort] = {}
         self._checks = ThreadPoolExecutor(_MAX_CHECKS)
         self._calls = queue.SimpleQueue[Callable[[], None]]()
         self._wake_up = os.eventfd(0)
         loop.on_readable(self._wake_up, self._run_calls)
 
     def publish(self, targets: Mapping[Place, _Address], reserved: Collection[Place]) -> dict[Place, str]:
-        """Lead exactly these ports of the copy to addresses of the machine. Return why some could not be opened.
+        """Lead exactly these ports of the copy to their targets. Return why some could not be opened.
 
         The `reserved` ones are bound for a moment. The switch remembers that, and never leads them to a host port.
         """
@@ -58,28 +60,22 @@ class PortForwarding:
             self._bind(place).close()
         except OSError as error:
             return error.errno != errno.EADDRINUSE
-        return not any(
-            other.port == place.port and (other == place or "" in (other.address, place.address))
-            for other in self._targets
-        )
+        return not any(map(place.overlaps, self._targets))
 
-    def serve_gateway(self, address: _Address, fd: int, admits: Callable[[str, str], bool]) -> None:
-        """Lead a listener of the machine to the copy's same port. `admits` judges a gateway and a client's address."""
+    def serve_gateway(self, place: Place, fd: int, find_server: Callable[[str], _Address | None]) -> None:
+        """Serve a socket that is bound at a gateway. `find_server` gets a client's address, and may block or refuse."""
 
-        def check(client: _socket.socket, peer: str) -> None:
-            if admits(address[0], peer):
-                self._in_loop(partial(self._connect, client, _OWN_LOCALHOST, address[1]))
-            else:
-                tcp.reset(client)
+        def check(peer: str, on_result: Callable[[_Address | None], None]) -> None:
+            self._checks.submit(lambda: self._in_loop(partial(on_result, find_server(peer))))
 
         def listen() -> None:
-            self._close(self._at_gateways.pop(address, None))
-            self._at_gateways[address] = self._accept(fd, lambda client, peer: self._checks.submit(check, client, peer))
+            self._close(self._at_gateways.pop(place, None))
+            self._at_gateways[place] = self._serve(place, fd, check)
 
         self._in_loop(listen)
 
-    def close_gateway(self, address: _Address) -> None:
-        self._in_loop(lambda: self._close(self._at_gateways.pop(address, None)))
+    def close_gateway(self, place: Place) -> None:
+        self._in_loop(lambda: self._close(self._at_gateways.pop(place, None)))
 
     def _in_loop[Result](self, function: Callable[[], Result]) -> Result:
         """Call a function in the loop's thread, and wait for its result."""
@@ -94,7 +90,11 @@ class PortForwarding:
             self._calls.get()()
 
     def _publish(self, targets: Mapping[Place, _Address], reserved: Collection[Place]) -> dict[Place, str]:
+        changed = {place.port for place, _ in self._targets.items() ^ targets.items() if place.protocol != TCP}
         self._targets = targets
+        for place, listener in (*self._published.items(), *self._at_gateways.items()):
+            if isinstance(listener, DatagramPort) and place.port in changed:
+                listener.forget_clients()
         for place in self._published.keys() - targets.keys():
             self._close(self._published.pop(place))
         for place in set(reserved) - self._reserved - targets.keys():
@@ -105,8 +105,9 @@ class PortForwarding:
         for place in targets.keys() - self._published.keys():
             try:
                 with self._bind(place) as sock:
-                    sock.listen(_BACKLOG)
-                    self._published[place] = self._accept(sock.detach(), partial(self._on_client, place))
+                    if place.protocol == TCP:
+                        sock.listen(_BACKLOG)
+                    self._published[place] = self._serve(place, sock.detach(), partial(self._find_target, place))
             except OSError as error:
                 failures[place] = "a part has it" if error.errno == errno.EADDRINUSE else str(error.strerror)
         return failures
@@ -114,37 +115,42 @@ class PortForwarding:
     def _bind(self, place: Place) -> socket.socket:
         """Return a socket that is bound to a port of the copy. Raises OSError."""
         is_dual = not place.address and self._has_ipv6
-        sock = socket.socket(socket.AF_INET6 if is_dual or ":" in place.address else socket.AF_INET)
+        family = socket.AF_INET6 if is_dual or ":" in place.address else socket.AF_INET
+        sock = socket.socket(family, socket.SOCK_STREAM if place.protocol == TCP else socket.SOCK_DGRAM)
         try:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            if place.protocol == TCP:  # for UDP, the option would share the port
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if is_dual:
                 sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            sock.bind(place)
+            sock.bind((place.address, place.port))
         except OSError:
             sock.close()
             raise
         return sock
 
-    def _accept(self, fd: int, on_client: Callable[[_socket.socket, str], object]) -> Acceptor:
+    def _serve(self, place: Place, fd: int, find_server: FindServer) -> Acceptor | DatagramPort:
         def on_accept(client_fd: int, peer: Any) -> None:
-            on_client(tcp.socket_of(client_fd), peer[0])
+            find_server(peer[0], partial(self._connect, tcp.socket_of(client_fd)))
 
+        if place.protocol != TCP:
+            return DatagramPort(self._loop, socket.socket(fileno=fd), find_server)
         os.set_blocking(fd, False)
         acceptor = Acceptor(self._loop, fd, on_accept)
         acceptor.start()
         return acceptor
 
-    def _close(self, acceptor: Acceptor | None) -> None:
-        if acceptor is not None:
-            acceptor.stop()
-            os.close(acceptor.fd)
+    def _close(self, listener: Acceptor | DatagramPort | None) -> None:
+        if isinstance(listener, DatagramPort):
+            listener.close()
+        elif listener is not None:
+            listener.stop()
+            os.close(listener.fd)
 
-    def _on_client(self, place: Place, client: _socket.socket, _peer: str) -> None:
-        address, port = self._targets[place]
-        self._connect(client, [address], port)
+    def _find_target(self, place: Place, _peer: str, on_result: Callable[[_Address | None], None]) -> None:
+        on_result(self._targets[place])
 
-    def _connect(self, client: _socket.socket, addresses: Sequence[str], port: int) -> None:
-        """Join a client to the first of these addresses that accepts, or else reset it."""
+    def _connect(self, client: _socket.socket, target: _Address | None) -> None:
+        """Join a client to a server, or else reset it."""
 
         def on_result(server: _socket.socket | None, _code: int) -> None:
             if server is None:
@@ -152,4 +158,8 @@ class PortForwarding:
             else:
                 self._splices.join(client, server)
 
-        Dial(self._loop, addresses, port, on_result).try_next()
+        if target is None:
+            tcp.reset(client)
+        else:
+            address, port = target
+            Dial(self._loop, [address, "::"] if address == OWN_LOCALHOST else [address], port, on_result).try_next()

@@ -4,7 +4,8 @@ Both send messages of `control.wire`. The runner's are:
     client   {part}, with a connection to the copy's socket that it has admitted
     listen   {address, port}, with a listener of the machine at the gateway of a container's network
     close    {address, port}; no part has that port any more, or no container that gateway
-    done     {unusable}; answers `state`, with those gateways that are no addresses of this machine
+    ports    {ports}; the TCP ports on which the parts listen. A runner of 0.9.0 sends none, and no `sends_ports`
+    done     answers `state`
 The proxy's are:
     state    {containers, gateways, clients}; the running containers, the gateways at which they call the copy's parts,
              and the IDs of the containers that mount the copy's socket
@@ -27,7 +28,7 @@ class RunningContainer(NamedTuple):
     name: str
     pid: int
     part: str  # the key of the part that has started it or attached to it, or ""
-    ports: Sequence[Sequence[int]]  # each port of the copy's localhost, with the container's port behind it
+    ports: Sequence[Sequence[int]]  # each TCP port of the copy's localhost, with the container's port behind it
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> RunningContainer:
@@ -38,4 +39,5 @@ def command(settings: DockerSettings, opened: Collection[int]) -> list[str]:
     """Return the command line of the proxy. Its Python has the libraries of this one, whatever the environment says."""
     path = [os.path.abspath(entry) for entry in sys.path if entry]
     code = f"import sys; sys.path[:] = {path!a}; from appswitch.features.docker.program import main; main(sys.argv[1])"
-    return [sys.executable, "-IS", "-c", code, json.dumps({"settings": settings._asdict(), "opened": sorted(opened)})]
+    job = {"settings": settings._asdict(), "opened": sorted(opened), "sends_ports": True}
+    return [sys.executable, "-IS", "-c", code, json.dumps(job)]

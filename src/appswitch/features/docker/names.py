@@ -12,8 +12,12 @@ FOLDER_LABEL = "com.docker.compose.project.working_dir"
 #: Our labels. They do not begin with `appswitch.`, because the container runtime takes those as options.
 OWNER_LABEL = "appswitch-app.copy"
 PORTS_LABEL = "appswitch-app.ports"  # the bindings that the client asked for, where the engine got others
-GATEWAY_LABEL = "appswitch-app.gateway"  # the network's ID and the address that stand in for `host-gateway`
-OWN_LABELS = (OWNER_LABEL, PORTS_LABEL, GATEWAY_LABEL)
+GATEWAY_LABEL = "appswitch-app.gateway"  # what stands in for `host-gateway` (`gateway_routes.py`)
+SOCKET_LABEL = "appswitch-app.socket"  # the path that the client asked for, where the copy's socket is mounted
+SUBNETS_LABEL = "appswitch-app.subnets"  # the fixed subnets that the client asked for, where the network has others
+OWN_LABELS = (OWNER_LABEL, PORTS_LABEL, GATEWAY_LABEL, SOCKET_LABEL, SUBNETS_LABEL)
+#: Begins the name of each of our helper containers (`doorway.py`).
+DOORWAY_PREFIX = "appswitch-doorway-"
 #: The networks that every engine has, and `default`, which stands for the first.
 BUILT_IN_NETWORKS = ("bridge", "host", "none", "default")
 
@@ -21,7 +25,9 @@ _MAIN = "main."
 #: Stands for the owner of what another copy has kept.
 _ANOTHER_COPY = "another"
 _SEPARATOR = "--"
-_ANY_PREFIX = re.compile(rf"[a-z0-9-]+-[0-9a-f]{{12}}{_SEPARATOR}")
+_ANY_PREFIX = re.compile(rf"[a-z0-9-]+-[0-9a-f]{{12}}({_SEPARATOR}|\.)")
+#: The most bytes that DNS allows between two dots.
+_MAX_DNS_LABEL = 63
 
 
 def main_owner(digest: str) -> str:
@@ -93,13 +99,27 @@ class Names(NamedTuple):
     def real(self, name: str) -> str:
         return self.prefix + name.removeprefix("/") if name else ""
 
+    def real_in_dns(self, name: str) -> str:
+        """Like `real`, for a container or a network. If DNS could not carry that name, a dot follows the owner."""
+        real = self.real(name)
+        is_too_long = self.is_separate and len(real.partition(".")[0]) > _MAX_DNS_LABEL
+        return f"{self.owner}.{name.removeprefix('/')}" if is_too_long else real
+
+    def real_forms(self, name: str) -> list[str]:
+        """Return the names that the engine may have for an object of any kind."""
+        return list(dict.fromkeys([self.real(name), self.real_in_dns(name)]))
+
     def shown(self, name: str) -> str:
         """Remove the prefix from a name, or from each name in a path such as `/web/db`."""
-        return "/".join(piece.removeprefix(self.prefix) for piece in name.split("/"))
+        return re.sub(rf"(^|/){self._prefix_pattern}", r"\1", name) if self.is_separate else name
 
     def shown_text(self, message: str) -> str:
         """Remove the prefix from the names in one of the engine's messages."""
-        return message.replace(self.prefix, "")
+        return re.sub(self._prefix_pattern, "", message) if self.is_separate else message
+
+    @property
+    def _prefix_pattern(self) -> str:
+        return rf"{re.escape(self.owner)}(?:{_SEPARATOR}|\.(?=[\w-]))"
 
     def real_labels(self, labels: Mapping[str, str] | None) -> dict[str, str]:
         """Return the labels for a new object of this copy."""
@@ -125,7 +145,7 @@ class Names(NamedTuple):
     def has_name(self, real_name: str) -> bool:
         """Return whether a name is one of this copy's, for events that carry no labels."""
         if self.is_separate:
-            return real_name.startswith((self.prefix, *_project_prefixes(self.kept)))
+            return real_name.startswith((self.prefix, f"{self.owner}.", *_project_prefixes(self.kept)))
         return not (_ANY_PREFIX.match(real_name) or real_name.startswith(_project_prefixes(self.kept_by_others)))
 
 

@@ -13,7 +13,10 @@ from typing import NoReturn
 
 from appswitch.control import wire
 from appswitch.features.docker.forwarding import PortForwarding
+from appswitch.features.docker.gateways import CopyGateways
 from appswitch.features.docker.link import RunningContainer
+from appswitch.features.docker.machine import MachineNetwork
+from appswitch.features.docker.ports import Place
 from appswitch.features.docker.proxy import Proxy
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.features.docker.tracker import Tracker
@@ -36,11 +39,15 @@ def _run(argument: str) -> None:
     set_process_name("appswitch-dkr")
     loop = EventLoop()
     forwarding = PortForwarding(loop)
-    runner = _Runner(socket.socket(fileno=0))
-    tracker = Tracker(settings, forwarding, runner)
+    link = socket.socket(fileno=0)
+    runner = _Runner(link)
+    machine = MachineNetwork(wire.peer_credentials(link)[0])
+    gateways = CopyGateways(settings, forwarding, machine, partial(runner.warn, ""), gets_ports="sends_ports" in job)
+    tracker = Tracker(settings, forwarding, gateways, runner)
     proxy = Proxy(settings, tracker, job["opened"], runner.warn)
     _start_vital_thread(partial(runner.serve, proxy, forwarding))
     _start_vital_thread(tracker.follow)
+    _start_vital_thread(gateways.follow)
     while True:
         loop.turn()
 
@@ -56,14 +63,12 @@ class _Runner:
     def __init__(self, sock: socket.socket) -> None:
         self._sock = sock
         self._sending = threading.Lock()
-        self._answers = queue.SimpleQueue[list[str]]()
+        self._answers = queue.SimpleQueue[None]()
 
-    def report(
-        self, containers: Sequence[RunningContainer], gateways: Collection[str], clients: Sequence[str]
-    ) -> Collection[str]:
+    def report(self, containers: Sequence[RunningContainer], gateways: Collection[str], clients: Sequence[str]) -> None:
         rows = [each._asdict() for each in containers]
         self._send(op="state", containers=rows, gateways=sorted(gateways), clients=clients)
-        return self._answers.get()
+        self._answers.get()
 
     def warn(self, part: str, text: str) -> None:
         self._send(op="warning", part=part, text=text)
@@ -83,11 +88,14 @@ class _Runner:
                     os.set_blocking(fd := fds.popleft(), True)
                     threading.Thread(target=proxy.serve, args=(socket.socket(fileno=fd), part), daemon=True).start()
                 case {"op": "listen", "address": address, "port": port}:
-                    forwarding.serve_gateway((address, port), fds.popleft(), proxy.tracker.admits)
+                    find_server = partial(proxy.tracker.gateways.server_at_gateway, address, port)
+                    forwarding.serve_gateway(Place(address, port), fds.popleft(), find_server)
                 case {"op": "close", "address": address, "port": port}:
-                    forwarding.close_gateway((address, port))
-                case {"op": "done", "unusable": unusable}:
-                    self._answers.put(unusable)
+                    forwarding.close_gateway(Place(address, port))
+                case {"op": "ports", "ports": ports}:
+                    proxy.tracker.gateways.part_ports = ports
+                case {"op": "done"}:
+                    self._answers.put(None)
 
     def _send(self, **message: object) -> None:
         with self._sending:

@@ -15,6 +15,7 @@ from appswitch.features.docker.creation import Creation, field
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.engine import DockerEngine, EngineReply
 from appswitch.features.docker.exchange import JSON_HEADERS, Exchange, end_connection
+from appswitch.features.docker.gateway_routes import GatewayRoute
 from appswitch.features.docker.images.routes import ImageRequest, with_real_repository
 from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.names import (
@@ -92,6 +93,8 @@ class _Request:
         action, reference = endpoints.find(call)
         if self._images.handle(call, self.find):
             return
+        if call.kind == NETWORKS and call.method != "GET":
+            self._proxy.tracker.release_networks()
         if action is ProxyAction.WAIT and (start := self._proxy.tracker.recent_start(reference)):
             self._wait(call, start)
             return
@@ -179,6 +182,12 @@ class _Request:
 
     def choose_port(self, candidates: range) -> int:
         return self._proxy.tracker.choose_port(candidates)
+
+    def route_on(self, network: Document) -> GatewayRoute | None:
+        return self._proxy.tracker.gateways.route_on(network)
+
+    def is_engine_local(self) -> bool:
+        return self._proxy.tracker.gateways.is_engine_local()
 
     def _warn(self, text: str) -> None:
         self._warnings.append(text)

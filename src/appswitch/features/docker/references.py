@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from appswitch.features.docker import replies
 from appswitch.features.docker.engine import DockerEngine
-from appswitch.features.docker.names import CONTAINERS, Names, name_of
+from appswitch.features.docker.names import CONTAINERS, VOLUMES, Names, name_of
 from appswitch.features.docker.settings import Document
 
 #: No object has a name that begins with this.
@@ -35,7 +35,7 @@ class Referent(NamedTuple):
 def resolve(engine: DockerEngine, names: Names, kind: str, reference: str) -> Referent:
     """Look up a reference, first with the copy's prefix. Raises DockerError."""
     missing = Referent(real := names.real(reference))
-    for candidate in dict.fromkeys([real, reference.removeprefix("/")]):
+    for candidate in dict.fromkeys([*names.real_forms(reference), reference.removeprefix("/")]):
         if (found := engine.inspect(kind, candidate)) is None:
             continue
         if replies.is_listed(kind, found, names, is_selected=True):
@@ -48,10 +48,12 @@ def resolve(engine: DockerEngine, names: Names, kind: str, reference: str) -> Re
 def new_name(engine: DockerEngine, names: Names, kind: str, name: str) -> str:
     """Return the engine's name for an object that a client creates or renames. Raises DockerError.
 
-    The name stays plain if the engine refuses it, or if the copy has an object with that plain name already. With a
-    prefix, the new object would hide that one.
+    The name stays plain if the engine refuses it. If the copy has an object of that name already, it is the form which
+    that one has, because the new object would otherwise hide it.
     """
     if not names.is_separate or (kind == CONTAINERS and not _CONTAINER_NAME.fullmatch(name)):
         return name
     found = resolve(engine, names, kind, name).found
-    return name if found and name_of(found) == name.removeprefix("/") else names.real(name)
+    if found and names.shown(name_of(found)) == name.removeprefix("/"):
+        return name_of(found)
+    return names.real(name) if kind == VOLUMES else names.real_in_dns(name)

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 
-from appswitch.features.docker import ports
+from appswitch.features.docker import ports, socket_mounts, subnets
 from appswitch.features.docker.images import views
 from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.names import (
     BUILT_IN_NETWORKS,
     CONTAINERS,
+    DOORWAY_PREFIX,
     NETWORKS,
     VOLUMES,
     Names,
@@ -25,10 +26,14 @@ def show(kind: str, document: Document, names: Names) -> Document:
     """Rewrite and return an object of a listing or an inspection."""
     if kind == CONTAINERS:
         _show_ports(document)
+        socket_mounts.show(document)
         _show_container(document, names)
         views.show_container(document, ImageTags(names.owner))
     elif kind == NETWORKS:
-        for endpoint in (document.get("Containers") or {}).values():
+        subnets.show(document)
+        for key, endpoint in list((document.get("Containers") or {}).items()):
+            if endpoint["Name"].startswith(DOORWAY_PREFIX):
+                del document["Containers"][key]
             _change(endpoint, "Name", names.shown)
     _change(document, "Name", names.shown)
     labelled = document.get("Config") or document

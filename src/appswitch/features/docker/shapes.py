@@ -34,6 +34,8 @@ _MOUNT: Shape = {
 }
 _HOST_CONFIG: Shape = {
     "Binds": _TEXTS,
+    "CapAdd": _TEXTS,
+    "CapDrop": _TEXTS,
     "ExtraHosts": _TEXTS,
     "GroupAdd": _TEXTS,
     "IpcMode": str,

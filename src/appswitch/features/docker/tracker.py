@@ -11,11 +11,12 @@ from appswitch.features.docker import filters, ports, usage
 from appswitch.features.docker.endpoints import ApiCall
 from appswitch.features.docker.engine import DockerEngine, EngineReply
 from appswitch.features.docker.forwarding import PortForwarding
+from appswitch.features.docker.gateway_routes import GatewayRoute
+from appswitch.features.docker.gateways import CopyGateways, CopyPorts
 from appswitch.features.docker.link import RunningContainer
 from appswitch.features.docker.names import (
     CONTAINERS,
     GATEWAY_LABEL,
-    NETWORKS,
     Names,
     labels_of,
     name_of,
@@ -37,10 +38,8 @@ class RecentStart(NamedTuple):
 
 
 class RunnerLink(Protocol):
-    def report(
-        self, containers: Sequence[RunningContainer], gateways: Collection[str], clients: Sequence[str]
-    ) -> Collection[str]:
-        """Tell the runner the state, and wait until it has acted. Return the gateways that the machine lacks."""
+    def report(self, containers: Sequence[RunningContainer], gateways: Collection[str], clients: Sequence[str]) -> None:
+        """Tell the runner the state, and wait until it has acted."""
 
     def warn(self, part: str, text: str) -> None: ...
 
@@ -48,7 +47,10 @@ class RunnerLink(Protocol):
 class Tracker:
     """The containers of one copy."""
 
-    def __init__(self, settings: DockerSettings, forwarding: PortForwarding, runner: RunnerLink) -> None:
+    def __init__(
+        self, settings: DockerSettings, forwarding: PortForwarding, gateways: CopyGateways, runner: RunnerLink
+    ) -> None:
+        self.gateways = gateways
         self._settings = settings
         self._names = Names.of(settings)
         self._engine = DockerEngine(settings.engine, _ENGINE_TIMEOUT)
@@ -62,7 +64,6 @@ class Tracker:
         self._parts: dict[str, str] = {}
         #: The IDs of the containers that are being started, once for each request.
         self._starting: list[str] = []
-        self._unusable_gateways: Collection[str] = ()
         #: Each start with the monotonic time at which it was answered.
         self._recent_starts: list[tuple[RecentStart, float]] = []
         #: How often each port was chosen from a range.
@@ -73,10 +74,10 @@ class Tracker:
         call = ApiCall("GET", "", ("events",), (("filters", filters.encode(_EVENTS)),))
         while True:
             with suppress(DockerError), DockerEngine(self._settings.engine).open(call) as stream:
-                self._update()
+                self._update_all()
                 for event in stream.documents():
-                    if self._is_concerned(event):
-                        self._update()
+                    if key := self._concerned(event):
+                        self._update([key])
             with self._lock:
                 self._containers = {}
                 self._apply()
@@ -94,7 +95,7 @@ class Tracker:
                 return
             self._parts |= parts
             self._usage.used.update(ids)
-            self._update()
+            self._update(ids - self._containers.keys())
         for container in () if self._names.is_separate else containers:
             if warning := usage.sharing_warning(container, self._settings.root):
                 self._runner.warn(part, warning)
@@ -104,23 +105,30 @@ class Tracker:
         key = container["Id"]
         start = RecentStart(key, time.time())
         self.use([container], part)
+        with self._lock:
+            if not container["State"]["Running"]:
+                self._check_ports(container)
+                self._usage.started.add(key)
+            self._starting.append(key)
         try:
-            with self._lock:
-                self._starting.append(key)
-                self._update()
-                if not container["State"]["Running"]:
-                    self._check_start(container)
-                    self._usage.started.add(key)
-                    self._save_usage()
+            self._update([])
+            if route := GatewayRoute.of(container):
+                self.gateways.require(route)
             return request()
         finally:
             with self._lock:
                 self._starting.remove(key)
-                self._update()
+                self._update([key])
                 if container["HostConfig"].get("AutoRemove"):
                     now = time.monotonic()
                     kept = [each for each in self._recent_starts if now - each[1] < _RECENT]
                     self._recent_starts = [(start, now), *kept]
+
+    def release_networks(self) -> None:
+        """Remove the doorways of containers that have just stopped, which would keep their networks in use."""
+        with self._lock:
+            if callers := [key for key, route in self._routes().items() if route.has_doorway]:
+                self._update(callers)
 
     def recent_start(self, reference: str) -> RecentStart | None:
         """Return the recent start of the container with this ID, if the engine removes that when it exits."""
@@ -137,45 +145,48 @@ class Tracker:
             self._choices[chosen] += 1
             return chosen
 
-    def admits(self, gateway: str, peer: str) -> bool:
-        """Return whether a client at a gateway is one of the copy's containers, as the engine says right now."""
-        containers = self._containers  # the lock may be held by a start that waits for this very call
-        networks = {network for network, address in map(_gateway_of, containers.values()) if address == gateway}
-        with suppress(DockerError):
-            for network in networks:
-                endpoints = (self._engine.inspect(NETWORKS, network) or {}).get("Containers") or {}
-                if any(
-                    endpoints[key]["IPv4Address"].partition("/")[0] == peer for key in endpoints.keys() & containers
-                ):
-                    return True
-        return False
-
-    def _is_concerned(self, event: Document) -> bool:
+    def _concerned(self, event: Document) -> str:
+        """Return the ID of the container that an event is about, or "" if that cannot be the copy's."""
         actor = event.get("Actor") or {}
         attributes = actor.get("Attributes") or {}
         if event.get("Type") == "network":
-            return attributes.get("container") in self._containers
-        return actor.get("ID") in self._containers or self._names.lists(self._names.owner_by(attributes))
+            key = attributes.get("container", "")
+            return key if key in self._containers else ""
+        key = actor.get("ID", "")
+        return key if key in self._containers or self._names.lists(self._names.owner_by(attributes)) else ""
 
-    def _check_start(self, container: Document) -> None:
-        for place in ports.requested_places(container):
-            if not self._forwarding.is_free(place):
-                raise DockerError(
-                    f"Bind for localhost:{place.port} failed: port is already allocated in this copy", 500
-                )
-        if (gateway := _gateway_of(container)[1]) in self._unusable_gateways:
-            raise DockerError(
-                f"host-gateway cannot lead to this copy, because {gateway} is no address of this machine, as with "
-                "rootless Docker or Docker Desktop: remove that entry of extra_hosts"
-            )
+    def _check_ports(self, container: Document) -> None:
+        """Refuse a start if a moved port is taken. The engine judges all others, as it does without a copy."""
+        wanted = ports.moved_places(container)
 
-    def _update(self) -> None:
+        def rivals(keys: Collection[str]) -> dict[str, ports.Place]:
+            held = ((key, place) for key in keys for place in ports.requested_places(self._containers[key]))
+            return {key: place for key, place in held if key != container["Id"] and any(map(place.overlaps, wanted))}
+
+        if running := rivals([key for key, each in self._containers.items() if each["State"]["Running"]]):
+            self._update(running)  # the event of a stop may still be on its way
+        starting = rivals(self._containers.keys() & self._starting)
+        for place in (*starting.values(), *(each for each in wanted if not self._forwarding.is_free(each))):
+            raise DockerError(f"Bind for localhost:{place.port} failed: port is already allocated in this copy", 500)
+
+    def _update_all(self) -> None:
         with self._lock:
-            ids = [row["Id"] for row in self._engine.list(CONTAINERS) if self._usage.is_own(row, self._settings)]
-            self._containers = {key: found for key in ids if (found := self._engine.inspect(CONTAINERS, key))}
-            self._parts = {key: part for key, part in self._parts.items() if key in self._containers}
+            ids = {row["Id"] for row in self._engine.list(CONTAINERS) if self._usage.is_own(row, self._settings)}
             for group in self._usage:
-                group.intersection_update(self._containers)
+                group.intersection_update(ids)
+            self._update(sorted(ids | self._containers.keys()))
+
+    def _update(self, keys: Collection[str]) -> None:
+        """Inspect these containers again, and apply the state of all."""
+        with self._lock:
+            for key in keys:
+                if (found := self._engine.inspect(CONTAINERS, key)) and self._usage.is_own(found, self._settings):
+                    self._containers[key] = found
+                else:
+                    self._containers.pop(key, None)
+                    self._parts.pop(key, None)
+                    for group in self._usage:
+                        group.discard(key)
             self._save_usage()
             self._apply()
 
@@ -192,7 +203,7 @@ class Tracker:
     def _apply(self) -> None:
         """Open and close ports to match the containers, and tell the runner."""
         running = {key: each for key, each in self._containers.items() if each["State"]["Running"]}
-        published = {key: ports.publications(container) for key, container in running.items()}
+        published = {key: ports.publications(each, self.gateways.has_address) for key, each in running.items()}
         reserved = [place for container in self._containers.values() for place in ports.requested_places(container)]
         targets = {each.place: each.target for group in reversed(published.values()) for each in group}
         failures = self._forwarding.publish(targets, reserved)
@@ -202,30 +213,32 @@ class Tracker:
             for place, target, inner in published[key]:
                 if reason := failures.get(place) or (targets[place] != target and "another container has it"):
                     self._runner.warn(part, f"port {place.port} of {name} is not on this copy's localhost: {reason}")
-                else:
+                elif place.protocol == ports.TCP:
                     pairs.append((place.port, inner))
             rows.append(RunningContainer(key, name, container["State"]["Pid"], part, sorted(set(pairs))))
-            self._warn_of_calls(container, name, part, has_ports=bool(targets))
-        calling = (each for key, each in self._containers.items() if key in running or key in self._starting)
-        gateways = {_gateway_of(each)[1] for each in calling} - {""}
+            self._warn_of_calls(container, name, part)
+        routes = set(self._routes().values())
         clients = [key for key, each in self._containers.items() if _mounts(each, self._settings.socket)]
-        self._unusable_gateways = self._runner.report(rows, gateways, clients)
+        self._runner.report(rows, {route.address for route in routes}, clients)
+        anywhere = {place._replace(address=""): target for place, target in targets.items()}
+        held = {place._replace(address="") for place in reserved}
+        self.gateways.update(routes, CopyPorts(set(self._containers), anywhere, held))
 
-    def _warn_of_calls(self, container: Document, name: str, part: str, *, has_ports: bool) -> None:
-        """Name what a container reaches on the machine, although it may mean its copy."""
-        if any(entry.endswith("host-gateway") for entry in container["HostConfig"].get("ExtraHosts") or ()):
-            advice = "to let it reach the parts, create it again, as with `docker compose up --force-recreate`"
-            self._runner.warn(part, f"at host-gateway, {name} reaches the machine and not this copy: {advice}")
-        elif _gateway_of(container)[1] and has_ports and self._names.is_separate:
-            text = "at host-gateway, containers reach this copy's parts, but not the ports of its other containers"
-            self._runner.warn(part, f"{text}: those numbers lead to the machine, so use the containers' names")
+    def _routes(self) -> dict[str, GatewayRoute]:
+        """Return the route of each container that runs or starts, if it has one."""
+        active = (key for key, each in self._containers.items() if each["State"]["Running"] or key in self._starting)
+        return {key: route for key in active if (route := GatewayRoute.of(self._containers[key]))}
+
+    def _warn_of_calls(self, container: Document, name: str, part: str) -> None:
+        """Say if a container reaches the machine at host-gateway, because it is older than its copy's way there."""
+        calls = any(entry.endswith("host-gateway") for entry in container["HostConfig"].get("ExtraHosts") or ())
+        route = GatewayRoute.of(container)
+        advice = "create it again, as with `docker compose up --force-recreate`"
+        if calls and GATEWAY_LABEL not in labels_of(container):
+            self._runner.warn(part, f"at host-gateway, {name} reaches the machine and not this copy's parts: {advice}")
+        elif route and not route.has_doorway and self._names.is_separate:
+            self._runner.warn(part, f"at host-gateway, {name} can reach the main folder's containers: {advice}")
 
 
 def _mounts(container: Document, path: str) -> bool:
     return any(mount.get("Source") == path for mount in container.get("Mounts") or ())
-
-
-def _gateway_of(container: Document) -> tuple[str, str]:
-    """Return the ID of the network on which a container calls its copy, and that network's gateway. Both may be ""."""
-    network, _, address = labels_of(container).get(GATEWAY_LABEL, "").partition(" ")
-    return network, address
