@@ -15,6 +15,7 @@
 #include <sys/stat.h>
 
 #define DEVICE_NAME "as0"
+#define COVERS_VARIABLE "APPSWITCH_COVERS"
 #define COUNT(array) (sizeof(array) / sizeof *(array))
 
 /* The descriptors that `attach` sends to the switch, in this order (switch/supervisor/programs/descriptors.py). */

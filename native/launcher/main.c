@@ -68,6 +68,7 @@ static void run(char **argv)
     attach(&launch);
     if (is_sandbox)
         finish_sandbox(&launch, command);
+    unsetenv(COVERS_VARIABLE);
     exec_program(path, command);
 }
 

@@ -190,11 +190,25 @@ static bool mount_interfaces(const char *run_dir)
     return true;
 }
 
+/* Mount other files over some of the host's, as launch/covers.py does. That also handles a source that is missing. */
+static bool mount_covers(void)
+{
+    char lines[4 * PATH_MAX], *rest = lines;
+    const char *given = getenv(COVERS_VARIABLE);
+    if (snprintf(lines, sizeof lines, "%s", given ? given : "") >= (int)sizeof lines)
+        return false;
+    for (char *target, *source; (target = strsep(&rest, "\n")) && (source = strsep(&rest, "\n"));)
+        if (!access(target, F_OK) && mount(source, target, NULL, MS_BIND, NULL))
+            return false;
+    return true;
+}
+
 /* Build the namespaces. Steps that a host may not support come first, so they fail before the program is registered. */
 bool build_namespaces(struct launch *launch)
 {
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
-           ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
-           open_restricted_socket(launch) && mount_host_files(launch) &&
-           mount_root_files(launch->control.run_dir, &launch->root_files) && mount_interfaces(launch->control.run_dir);
+           (launch->sandbox.size || mount_covers()) && ask_for_recipe(launch) &&
+           configure_network(launch->recipe.netlink) && open_sockets(launch->fds) && open_restricted_socket(launch) &&
+           mount_host_files(launch) && mount_root_files(launch->control.run_dir, &launch->root_files) &&
+           mount_interfaces(launch->control.run_dir);
 }

@@ -9,7 +9,7 @@ import re
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from appswitch.app import hostnames
+from appswitch.app import docker_programs, hostnames
 from appswitch.app.file.document import EXTERNAL, LISTEN, ONCE
 from appswitch.app.hostnames import HOST_VARIABLE, INSTANCE_VARIABLE
 from appswitch.app.options import ON, PartOptions, of_links
@@ -200,10 +200,12 @@ class Plan(NamedTuple):
 
         The folder and the variables may come from files that a sandbox can write, so they apply only inside it.
         """
+        if self.docker and self.sandbox is None:
+            if ports := docker_programs.other_ports(self.docker):
+                options = options.with_tag(app_tags.OTHERS_PORTS, ports)
+            return Invocation(options.arguments(), folder, docker_programs.environment(self.docker, shell, variables))
         if self.sandbox is None:
-            env = {**shell, **variables}
-            env = self.docker.environment(env) if self.docker else env
-            return Invocation(options.arguments(), folder, env)
+            return Invocation(options.arguments(), folder, {**shell, **variables})
         env = {**shell, **prefixed(variables)}
         return Invocation([*options.arguments(), "--sandbox", *self.sandbox.options(folder)], self.sandbox.folder, env)
 

@@ -12,7 +12,7 @@ _COMMANDS = {
     *("status", "stop", "tag", "token", "top", "trust", "undrain", "version", "wait", "help", "--version"),
     *("apparmor", "container", "debug", "home", "ui"),
 }
-_APP_SUBCOMMANDS = ("ps", "logs", "config")
+_APP_SUBCOMMANDS = ("ps", "logs", "config", "env")
 
 
 def are_safe(argv: list[str]) -> bool:

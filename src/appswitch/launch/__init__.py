@@ -9,6 +9,8 @@ For an allow list, `allow_list_file` reads each `@FILE`, and `model/options/allo
 string, which is among the program's options. `model/domains.py` has the names and patterns that it shares with
 policies. `denial_reporter` prints what the list denies.
 
+For a copy of an application, `covers` mounts its Docker socket over the engine's.
+
 For a container, `engine_devices` imitates the devices that its engine has assigned.
 
 docs/reference/security.md lists the measures that keep a hostile program from getting past the switch.

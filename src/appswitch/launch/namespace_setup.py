@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from appswitch.launch import accounts, engine_devices, host_files, root_files
+from appswitch.launch import accounts, covers, engine_devices, host_files, root_files
 from appswitch.launch.engine_devices import AddressWithPrefix
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace
@@ -83,6 +83,7 @@ class NamespacePlan(NamedTuple):
     ids: tuple[int, Sequence[int]] | None = None  # its user and groups, if this process takes them only later
     kernel_generator: bool = False  # the program runs in the host's network namespace, but has UDP in this one
     mac: bytes = b""  # the address of its device
+    covers: Sequence[tuple[str, str]] = ()  # paths of the host, each with the one to mount over it
 
     @property
     def has_local_multicast(self) -> bool:
@@ -139,6 +140,8 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
     own_address = plan.hostname_address or plan.addresses[0]
     with _step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
         host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, own_address, machine)
+    with _step("mount the copy's Docker socket over the engine's", "add --no-docker to `appswitch app up`"):
+        covers.install(plan.covers)
     if plan.private_dir:
         root_files.install(copies, plan.private_dir)
         with suppress(OSError):  # most programs work without their user's name

@@ -1,4 +1,4 @@
-"""`app up --docker` with a real engine: the main case, and the guards of data and sandboxes."""
+"""A copy's own Docker with a real engine: the main case, and the guards of data and sandboxes."""
 
 import json
 import os
@@ -48,8 +48,8 @@ def test_each_copy_has_its_own_database_and_the_main_one_keeps_its_data(desk):
     fix = main.worktree()
     main.sh(f"{compose} up -d; docker exec database sh -c 'echo earlier >/data/owner'; {compose} stop")
 
-    assert "A plain terminal is outside the copy" in main.up("--docker")
-    assert "fix.shop has its own containers (remembered until `--no-docker`)" in fix.up()
+    assert "Docker" not in main.up()
+    assert "fix.shop has its own Docker containers and volumes, which start empty" in fix.up()
     written = "docker exec database sh -c 'echo fix >/data/owner'; until_ok curl -fsS localhost:5432/owner"
     assert fix.inside(f"{written}; docker ps --format '{{{{.Names}}}} {{{{.Ports}}}}'").splitlines() == [
         "fix",
@@ -61,13 +61,16 @@ def test_each_copy_has_its_own_database_and_the_main_one_keeps_its_data(desk):
 
     assert "stopped database" in fix.down()
     assert (desk.running(), len(desk.real())) == ({"database"}, 2)
-    fix.up()
+    assert "start empty" not in fix.up()
     assert fix.inside(f"until_ok curl -fsS localhost:5432/owner; {compose} down -v &>/dev/null") == "fix"
     assert (desk.real(), desk.real("volume")) == ({"database"}, {"shop_data"})
     assert main.inside("curl -fsS localhost:5432/owner") == "earlier"
 
     assert "stopping shop first" in main.up("--no-docker")
     assert main.inside('echo "[$DOCKER_HOST]"').endswith("[]")
+    assert "`--no-docker` is remembered until `--docker`" in main.up()
+    assert "stopping shop first" in main.up("--docker")
+    assert main.inside("echo $DOCKER_HOST").endswith(".copy.sock")
 
 
 @pytest.mark.security
@@ -121,7 +124,7 @@ def test_prune_removes_only_a_removed_worktrees_data_and_only_when_told(desk):
 
     assert "removed from Docker what fix.shop" in main.sh("appswitch app prune --docker")
     assert everything(desk) == {name for name in before if " old-" in name}
-    assert "new.shop has its own containers" in moved.up()
+    assert "start empty" not in moved.up()
     assert moved.inside("docker start db; docker volume ls -q").split() == ["db", "data"]
 
 
@@ -179,7 +182,8 @@ def test_a_confined_folder_gets_no_docker(desk):
     assert "docker = true has no effect in a sandbox" in fix.up("--accept-changes --no-docker")
     assert fix.inside(probe) == "[]\nrefused"
     assert len(list(desk.home.glob(".local/state/appswitch/docker/*.sock"))) == 1
-    assert "remembered until `--no-docker`" in main.up()
+    [remembered] = json.loads(main.sh("appswitch app config -o json"))
+    assert (remembered["setting"], remembered["value"]) == ("docker", "on")
 
 
 @pytest.mark.security

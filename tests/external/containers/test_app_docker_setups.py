@@ -270,20 +270,6 @@ def test_ports_return_after_restarts(desk):
     assert desk.running() == set()
 
 
-def test_users_are_told_whose_containers_a_copy_has(desk):
-    main, fix = both(desk, {"Procfile": f"release: {C} up -d\n", "docker-compose.yml": compose_file()})
-    assert "this project uses Docker" in fix.up()
-    assert "starts with new containers and empty volumes" in fix.up("--docker")
-    fix.down()
-    assert "starts with new" not in fix.up()
-    fix.sh(f"{C} down -v")
-
-    assert "shares its containers" not in main.up()
-    main.sh("git clone -q . ../clone")
-    clone = Place(desk, main.path.with_name("clone"))
-    assert f"shares its containers and their data with {main.path}" in clone.up("--docker")
-
-
 def test_a_moved_repository_keeps_its_choice_and_a_duplicate_gets_its_own_data(desk):
     main = desk.project({"app.toml": 'name = "shop"\n' + WORKER})
     review = main.named("review")
@@ -299,17 +285,19 @@ def test_a_moved_repository_keeps_its_choice_and_a_duplicate_gets_its_own_data(d
     assert twin.inside("docker volume ls -q") == ""
 
 
-def test_without_the_option_nothing_changes(desk):
+def test_a_part_may_be_called_docker(desk):
     main = desk.project({"app.toml": WORKER.replace("worker", "docker")})
-    main.up()
-    assert main.inside('echo "[$DOCKER_HOST]"') == "[]"
     main.up("--docker")
     assert main.rows()["docker"]["state"] == "ready"
 
 
-def test_what_has_no_runner_or_several_hosts_is_refused(desk):
-    main, fix = both(desk, {"app.toml": WORKER})
-    fix.up()
+def test_what_has_no_runner_or_several_hosts_is_refused_only_if_docker_is_asked_for(desk):
+    main = desk.project({"app.toml": WORKER})
+    fix = main.worktree()
+    main.sh("appswitch app export systemd --to units")
+    fix.up("--only worker")
+    assert fix.inside('echo "[$DOCKER_HOST]"') == "[]"
+
     main.up("--docker")
     assert "does not have its own Docker yet" in fix.refusal_inside("true")
     assert "only a runner serves" in main.refusal("appswitch app export systemd --to units")
@@ -339,15 +327,22 @@ def test_a_context_chooses_the_engine_and_podman_is_refused(desk):
     main.down()
 
     storage = "--root /run/podman-data --storage-driver vfs --cgroup-manager cgroupfs --events-backend none"
-    desk.machine.sh(f"podman {storage} system service -t 20 unix://{folder}/podman.sock &>podman.out &")
+    desk.machine.sh(f"podman {storage} system service -t 120 unix://{folder}/podman.sock &>podman.out &")
     desk.machine.until(f"chmod 666 {folder}/podman.sock")
-    assert "is Podman's socket" in main.refusal(f"DOCKER_HOST=unix://{folder}/podman.sock appswitch app up -d")
+    podman = f"export DOCKER_HOST=unix://{folder}/podman.sock; appswitch app"
+    assert main.sh(f"{podman} run -- printenv DOCKER_HOST").splitlines().count(f"unix://{folder}/podman.sock") == 1
+    refusal = main.worktree().refusal(f"{podman} run -- env -u DOCKER_HOST docker -H unix://{folder}/podman.sock ps")
+    assert "is Podman's socket" in refusal
+    assert "--no-docker" in refusal
+    assert "is Podman's socket" in main.refusal(f"{podman} up -d --docker")
 
 
 def test_a_released_runner_is_replaced_and_its_switch_serves(desk, appswitch_command, public):
     released = Versions(appswitch_command, public).released(ORDINARY)
     fix = both(desk, {"app.toml": WORKER})[1]
     fix.sh(f"appswitch down || true; {released} app up -d")
+    assert "stopping" not in fix.up()  # nothing shows that the project uses Docker
+    assert fix.inside("docker ps &>/dev/null || env -u DOCKER_HOST docker ps &>/dev/null || echo refused") == "refused"
     assert "stopping fix.shop first" in fix.up("--docker")
     assert fix.inside(f"docker run -d -p 5432:80 {BOX} httpd -f -h /www; until_ok curl -fsS [::1]:5432").endswith(
         "hello"

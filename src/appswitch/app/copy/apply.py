@@ -59,7 +59,7 @@ def remember_choices(copy: Copy, change: CopyChange) -> None:
     plan, directory = change.plan, change.placement.state
     copy.confiner.save(plan.name)
     host_ports.remember(copy, plan, directory)
-    docker.remember(copy, plan, directory)
+    docker.remember(copy, plan)
     if not directory.has_runner() and (warning := gradle.shared_home_warning(plan, planning.environment())):
         warn(warning)
 
@@ -154,6 +154,7 @@ class StartRequest:
                 plan=self.plan.to_json(),
                 named_fields=self.plan.named_fields(),
                 docker=self.plan.docker and self.plan.docker._asdict(),
+                for_command=self._for_command,
                 start=self.keys,
                 restart=self._restart,
                 spares_others=self._spares_others,
@@ -213,7 +214,7 @@ class StartRequest:
             if self._for_command:
                 raise SwitchError(f"another command has just changed the Docker of {self.plan.name}: try again")
             deploy.check_no_step_runs(self.plan, session.rows)
-            self._stop_runner("its choice of --docker, or its engine, has changed")
+            self._stop_runner("its Docker has changed")
             return Phase.WAITING
         if not self._for_command:
             observed = self._ask_switch()

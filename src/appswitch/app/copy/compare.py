@@ -49,14 +49,14 @@ def for_up(copy: Copy, plan: Plan, parts: Sequence[str], find_switch: FindSwitch
     docker.check_choice(copy, plan)
     distributed = copy.choices.only
     keys = plan.select(parts, with_needs=not distributed)
-    placement, plan = _place(copy, plan, Intent.UP, find_switch)
+    placement = CopyPlacement(copy, plan, Intent.UP, find_switch)
     if placement.host_parts.is_limited and not distributed:
         keys, distributed = placement.host_parts.select(parts), True
         placement.host_parts.announce(keys)
     if copy.confiner.is_new:
         _check_all_is_confined(copy, plan, placement)
     keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
-    return _checked(CopyChange(Intent.UP, placement, plan, keys, distributed))
+    return _completed(copy, CopyChange(Intent.UP, placement, plan, keys, distributed))
 
 
 def for_restart(copy: Copy, plan: Plan, instances: Sequence[str], find_switch: FindSwitch) -> CopyChange:
@@ -64,7 +64,7 @@ def for_restart(copy: Copy, plan: Plan, instances: Sequence[str], find_switch: F
     labels = {key: part.label for key, part in plan.parts.items()}
     named, numbers = select_instances(labels, {key: part.instances for key, part in plan.parts.items()}, instances)
     selected = plan.select(named)
-    placement, plan = _place(copy, plan, Intent.RESTART, find_switch)
+    placement = CopyPlacement(copy, plan, Intent.RESTART, find_switch)
     previous = placement.previous_status()
     started = {row.key for row in previous.parts}
     if not instances:
@@ -87,12 +87,12 @@ def for_restart(copy: Copy, plan: Plan, instances: Sequence[str], find_switch: F
     keys = _with_replaced_parts(plan, keys, placement, distributed=distributed)
     if placement.replaced:  # all instances stop, and must start again
         numbers = {}
-    return _checked(CopyChange(Intent.RESTART, placement, plan, keys, distributed, selected, numbers))
+    return _completed(copy, CopyChange(Intent.RESTART, placement, plan, keys, distributed, selected, numbers))
 
 
 def for_command(copy: Copy, plan: Plan, find_switch: FindSwitch) -> CopyChange:
     """Return the change that `app run` makes if the copy is down. One that is up stays as it is."""
-    placement, plan = _place(copy, plan, Intent.RUN, find_switch)
+    placement = CopyPlacement(copy, plan, Intent.RUN, find_switch)
     keys, distributed = plan.select([]), False
     is_down = not placement.replaced_keys and not placement.state.has_runner()
     if is_down and placement.host_parts.are_all_remote:
@@ -102,25 +102,17 @@ def for_command(copy: Copy, plan: Plan, find_switch: FindSwitch) -> CopyChange:
         keys = _with_replaced_parts(plan, [], placement, distributed=distributed) or keys
     elif is_down and placement.host_parts.is_limited:
         keys, distributed = placement.host_parts.select([]), True
-    return _checked(CopyChange(Intent.RUN, placement, plan, keys, distributed))
+    return _completed(copy, CopyChange(Intent.RUN, placement, plan, keys, distributed))
 
 
-def _place(copy: Copy, plan: Plan, intent: Intent, find_switch: FindSwitch) -> tuple[CopyPlacement, Plan]:
-    placement = CopyPlacement(copy, plan, intent, find_switch)
-    if intent is not Intent.UP and not placement.replaced and placement.state.has_runner():
-        return placement, docker.of_running(copy, plan, placement.state, is_strict=intent is Intent.RUN)
-    return placement, docker.added(copy, plan, placement.state, placement.record)
-
-
-def _checked(change: CopyChange) -> CopyChange:
-    """Return the change with the steps that each host runs itself, unless it would divide or lose data."""
-    plan = change.plan
-    if change.distributed and plan.docker:
-        raise SwitchError(
-            f"{plan.name} is spread over several hosts, each of which would have its own containers and data: run "
-            "it on one host, or add --no-docker to `appswitch app up`"
-        )
-    change = change._replace(keys=plan.with_host_steps(change.keys))
+def _completed(copy: Copy, change: CopyChange) -> CopyChange:
+    """Add the copy's Docker and the steps that each host runs itself, unless the change would divide or lose data."""
+    placement = change.placement
+    if change.intent is not Intent.UP and not placement.replaced and placement.state.has_runner():
+        plan = docker.of_running(copy, change.plan, placement.state, is_strict=change.intent is Intent.RUN)
+    else:
+        plan = docker.added(copy, change.plan, placement, distributed=change.distributed)
+    change = change._replace(plan=plan, keys=plan.with_host_steps(change.keys))
     data_folders.check(plan, change.starting(), change.placement.data_folders, change.running())
     return change
 

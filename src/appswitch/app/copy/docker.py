@@ -1,28 +1,29 @@
-"""The options `--docker` and `--no-docker`, which give each copy its own containers and data."""
+"""Decides whether a copy has its own Docker containers and data. It has by default, wherever Docker is installed.
 
-import os
+With `--docker` or `docker = true` that is *asked for*, and whatever prevents it is an error. By default, the copy then
+starts without, or its socket refuses each client.
+"""
+
 import re
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
 
 from appswitch.app import docker_plan
 from appswitch.app.copy import planning
 from appswitch.app.copy.locate import Copy
-from appswitch.app.file import releases
+from appswitch.app.copy.placement import CopyPlacement
 from appswitch.app.plan import Plan
-from appswitch.app.store import checkouts, docker_status
+from appswitch.app.store import docker_folders, docker_owners, docker_status
 from appswitch.app.store.records import CopyRecord
 from appswitch.app.store.state import StateDir
-from appswitch.control import state_homes
 from appswitch.control.errors import SwitchError
-from appswitch.features.docker import contexts, housekeeping
-from appswitch.features.docker.names import Names
-from appswitch.features.docker.settings import DockerSettings
+from appswitch.features.docker import contexts, names
+from appswitch.features.docker.settings import DockerError, DockerSettings
+from appswitch.launch import confine
 from appswitch.text.diagnostics import print_stderr, warn
 
-#: sun_path holds 108 bytes, including the terminating NUL (unix(7)).
-_MAX_SOCKET_PATH = 107
 _DOCKER_COMMAND = re.compile(r"(?<![\w.-])docker(-compose)?(\s|$)")
-_COMPOSE_PATTERNS = ("*compose*.y*ml", "*/*compose*.y*ml")
 
 
 def check_choice(copy: Copy, plan: Plan) -> None:
@@ -34,36 +35,45 @@ def check_choice(copy: Copy, plan: Plan) -> None:
         )
 
 
-def is_wanted(copy: Copy, plan: Plan) -> bool:
-    """Return whether the options, what is remembered, or the file ask for it. Raises SwitchError."""
+def choice_of(copy: Copy, plan: Plan) -> bool | None:
+    """Return whether the options, what is remembered, or the file ask for it, or None for the default."""
     if plan.sandbox:
         return False
     choice = _remembered(copy) if copy.choices.docker is None else copy.choices.docker
-    return plan.asks_for_docker if choice is None else choice
+    return True if choice is None and plan.asks_for_docker else choice
 
 
-def added(copy: Copy, plan: Plan, state: StateDir, record: CopyRecord) -> Plan:
+def added(copy: Copy, plan: Plan, placement: CopyPlacement, *, distributed: bool) -> Plan:
     """Return the plan with the copy's own Docker, if it is to have that. Raises SwitchError."""
-    if not is_wanted(copy, plan):
+    if (choice := choice_of(copy, plan)) is False:
         return plan
-    if docker_plan.proxy_label(plan) in (part.label for part in plan.parts.values()):
-        raise SwitchError(f"with --docker, {docker_plan.PROXY_PART} is the name of the proxy: rename that part")
-    socket_path = docker_status.socket_path(state)
-    if len(os.fsencode(socket_path)) > _MAX_SOCKET_PATH or not re.fullmatch(r"[^%?#]+", socket_path):
-        raise SwitchError(f"Docker cannot use a socket in {state.home}: set XDG_STATE_HOME to a short, plain path")
-    engine = contexts.find_engine(planning.environment())
-    contexts.check_engine(engine)
-    owner = copy.copies.registry.use_docker(record, engine).docker_owner
-    state_homes.record(state.home, state.run_dir, permanently=True)  # so that every sandbox can hide the socket
-    root = releases.real(checkouts.around(copy.file.parent).root)
-    return docker_plan.added(plan, DockerSettings(socket_path, engine, owner, str(root)))
+    state, record = placement.state, placement.record
+    is_installed = contexts.is_installed(planning.environment())
+    is_expected = bool(choice or record.docker_owner) or (is_installed and _uses_docker(plan))
+    was_confined = placement.previous is not None and placement.previous.origin.is_sandboxed
+    is_kept = state.has_runner() and not placement.replaced and not was_confined
+    is_inside = confine.is_nested()  # then the copy's own socket answers for the engine
+    if not choice and is_kept and (is_inside or not (is_installed and is_expected)):  # a restart would gain nothing
+        return of_running(copy, plan, state)
+    if choice:
+        _check_possible(plan, state, distributed=distributed)
+    elif distributed or not is_installed:
+        return plan
+    if (settings := _settings(copy, record, state, plan.env)) is None:
+        return plan
+    if is_expected and not (settings.refusal or is_inside or contexts.is_asleep(settings.engine)):
+        with suppress(DockerError):  # the engine is down, so the runner does that later
+            settings, notice = docker_owners.settle(copy.copies.registry, settings)
+            if notice:
+                print_stderr(notice)
+    return docker_plan.added(plan, settings._replace(is_expected=is_expected))
 
 
-def of_running(copy: Copy, plan: Plan, state: StateDir | None, *, is_strict: bool) -> Plan:
-    """Return the plan with the Docker that a copy's runner has. With `is_strict`, it must have one that is wanted."""
+def of_running(copy: Copy, plan: Plan, state: StateDir | None, *, is_strict: bool = False) -> Plan:
+    """Return the plan with the Docker that a copy's runner has. With `is_strict`, it must if that is asked for."""
     if plan.sandbox is None and state and state.has_runner() and (status := docker_status.read(state)):
         return docker_plan.added(plan, status.settings)
-    if is_strict and is_wanted(copy, plan):
+    if is_strict and choice_of(copy, plan):
         raise SwitchError(
             f"{plan.name} does not have its own Docker yet, so this command could change another copy's containers: "
             "run `appswitch app up` first"
@@ -71,30 +81,66 @@ def of_running(copy: Copy, plan: Plan, state: StateDir | None, *, is_strict: boo
     return plan
 
 
-def remember(copy: Copy, plan: Plan, state: StateDir) -> None:
-    """Remember the option of `up`, and say what it means for this copy, or that it would help. Raises SwitchError."""
+def unserved(copy: Copy, plan: Plan, state: StateDir) -> Plan:
+    """Return the plan for a command in a copy whose socket no runner serves. In a separate copy, Docker then fails."""
+    if plan.docker or choice_of(copy, plan) is False or not contexts.is_installed(planning.environment()):
+        return plan
+    settings = _settings(copy, _record_of(copy, state), state, plan.env)
+    if settings is None or names.is_main(settings.owner):
+        return plan
+    if _uses_docker(plan):
+        warn(f"Docker fails in this command, because {plan.name} does not have its own yet: run `appswitch app up`")
+    return plan._replace(docker=settings)
+
+
+def is_separated(copy: Copy, state: StateDir) -> bool:
+    """Return whether a copy has its own Docker whenever it is up on one host. This loads none of its files."""
+    is_confined = copy.copies.confinements.confined_folder(copy.file.parent) is not None
+    if is_confined or _remembered(copy) is False or not contexts.is_installed(planning.environment()):
+        return False
+    return _settings(copy, _record_of(copy, state), state, {}) is not None
+
+
+def remember(copy: Copy, plan: Plan) -> None:
+    """Remember the option of `up`, and say if a project that uses Docker shares it. Raises SwitchError."""
     if plan.sandbox:  # its programs can rewrite the files that tell its repository
         if plan.asks_for_docker:
             warn("docker = true has no effect in a sandbox, because a container could lead out of it")
         return
     if (choice := copy.choices.docker) is not None:
-        stored = choice if choice or plan.asks_for_docker else None
-        copy.copies.settings_of(copy.file.parent).update(lambda values: values._replace(docker=stored))
-    if plan.docker is None:
-        if plan.asks_for_docker:
-            print_stderr("docker = true has no effect (`--no-docker` is remembered until `--docker`)")
-        elif choice is None and not state.has_runner() and _uses_docker(plan):
-            print_stderr("this project uses Docker: to give each copy its own containers and data, add --docker")
-        return
-    whose = "has its own containers" if Names(plan.docker.owner).is_separate else "keeps this folder's containers"
-    origin = " (remembered until `--no-docker`)" if _remembered(copy) else ""
-    print_stderr(
-        f"{plan.name} {whose}{origin}. A plain terminal is outside the copy: only its parts and "
-        "`appswitch app run -- docker …` are separated"
-    )
-    if not state.has_runner():
-        for warning in housekeeping.first_warnings(plan.docker, {plan.docker.root, os.path.dirname(plan.file)}):
-            warn(warning)
+        copy.copies.settings_of(copy.file.parent).update(lambda values: values._replace(docker=choice))
+    if _remembered(copy) is False and (plan.asks_for_docker or _uses_docker(plan)):
+        print_stderr("all copies share Docker's containers and data (`--no-docker` is remembered until `--docker`)")
+    elif plan.docker and plan.docker.refusal and plan.docker.is_expected:
+        warn(plan.docker.refusal)
+
+
+def _check_possible(plan: Plan, state: StateDir, *, distributed: bool) -> None:
+    """Raise SwitchError if a copy cannot have the Docker that is asked for."""
+    if docker_plan.proxy_label(plan) in (part.label for part in plan.parts.values()):
+        raise SwitchError(f"with --docker, {docker_plan.PROXY_PART} is the name of the proxy: rename that part")
+    docker_status.check_address(state)
+    contexts.check_engine(contexts.find_engine(planning.environment()))
+    if distributed:
+        raise SwitchError(
+            f"{plan.name} is spread over several hosts, each of which would have its own containers and data: run "
+            "it on one host, or add --no-docker to `appswitch app up`"
+        )
+
+
+def _record_of(copy: Copy, state: StateDir) -> CopyRecord:
+    as_name = "" if copy.name == copy.confiner.default_name() else copy.name
+    return copy.copies.registry.find_or_draft(copy.file, as_name, state.home)
+
+
+def _settings(copy: Copy, record: CopyRecord, state: StateDir, variables: Mapping[str, str]) -> DockerSettings | None:
+    """Return the presumed settings, or None for a main folder whose engine cannot be separated."""
+    engine, problem = contexts.examine({**planning.environment(), **variables})
+    settings = docker_owners.presumed(copy.copies.registry, record, docker_status.socket_path(state), engine)
+    if not problem:
+        return settings
+    refusal = f"{copy.name} would share the main folder's containers and data, because {problem} to `appswitch app up`"
+    return None if names.is_main(settings.owner) else settings._replace(refusal=refusal)
 
 
 def _remembered(copy: Copy) -> bool | None:
@@ -102,10 +148,7 @@ def _remembered(copy: Copy) -> bool | None:
 
 
 def _uses_docker(plan: Plan) -> bool:
+    """Return whether the project is seen to use Docker. Any other is treated alike once it calls Docker."""
     if any(_DOCKER_COMMAND.search(" ".join(part.command)) for part in plan.parts.values()):
         return True
-    folder = Path(plan.file).parent
-    try:
-        return any(any(folder.glob(pattern)) for pattern in _COMPOSE_PATTERNS)
-    except OSError:
-        return False
+    return bool(docker_folders.compose_files(Path(plan.file).parent))

@@ -11,6 +11,7 @@ from appswitch.app.plan import OPTIONAL_PORTS_VARIABLE, Plan
 from appswitch.app.store import temporary_folder
 from appswitch.app.store.state import StateDir
 from appswitch.control.errors import SwitchError
+from appswitch.features.docker import shell_variables
 from appswitch.launch import confine
 from appswitch.text.diagnostics import print_stderr, warn
 
@@ -34,8 +35,9 @@ def load_outline(copy: Copy) -> Plan:
 
 
 def environment() -> dict[str, str]:
-    """Return the environment that this command inherited, as strings."""
-    return {os.fsdecode(name): os.fsdecode(value) for name, value in confine.inherited_environment().items()}
+    """Return the environment that this command inherited, as strings, without what `app env` has set for Docker."""
+    inherited = confine.inherited_environment()
+    return shell_variables.restored({os.fsdecode(name): os.fsdecode(value) for name, value in inherited.items()})
 
 
 def environment_in(plan: Plan, state: StateDir) -> dict[str, str]:

@@ -11,6 +11,7 @@ from appswitch.app.store.records import CopyRecord
 from appswitch.features.docker import housekeeping
 from appswitch.features.docker.names import OWNER_LABEL, Names, name_of
 from appswitch.features.docker.settings import DockerError, Document
+from appswitch.launch import confine
 from appswitch.text.diagnostics import print_status, print_stderr, warn
 
 _ADVICE = {
@@ -61,9 +62,12 @@ def _prune_docker(record: CopyRecord, fate: Fate, *, removes_docker: bool) -> tu
     if record.checkout is None or fate is Fate.PRESENT:
         return False, 0
     subject, is_empty, exit_code = f"{record.name} ({record.checkout.root})", fate is Fate.REMOVED, 0
+    if confine.is_nested():  # the caller's own copy would answer for the engine
+        problem = f"what {subject} has left in Docker cannot be seen from inside a copy: run this command outside"
+        return False, print_stderr(problem, int(removes_docker))
     for engine in record.docker_engines:
         try:
-            objects = housekeeping.objects_of(engine, record.docker_owner)
+            objects = housekeeping.objects_of(engine, Names(record.docker_owner, record.docker_kept or ()))
             if objects and fate is Fate.REMOVED and removes_docker:
                 housekeeping.remove(engine, objects)
                 print_status(f"removed from Docker what {subject} had: {_listed(record, objects)}")

@@ -100,10 +100,10 @@ def stop_leftovers(state: StateDir, saved: RunStatus, keys: Collection[str] | No
 
 def stop_containers(state: StateDir, timeout: float | None, unless: DockerSettings | None = None) -> None:
     """Stop the containers that a runner has left running, `unless` the next one has the same settings."""
-    if (docker := docker_status.read(state)) is None or docker.settings == unless:
+    if (docker := docker_status.read(state)) is None or (unless and docker.settings.digest == unless.digest):
         return
     try:
-        if stopped := housekeeping.stop_containers(docker.settings, timeout):
+        if docker.has_proxy and (stopped := housekeeping.stop_containers(docker.settings, timeout)):
             print_stderr(f"stopped the containers {', '.join(stopped)}")
     except DockerError as error:
         warn(f"the containers of {state.name} may still run, because {error}")

@@ -48,7 +48,7 @@ _COMPOSE_NAMES = [
     f"{prefix}compose.{suffix}" for prefix in ("", "docker-", "podman-", "container-") for suffix in ("yaml", "yml")
 ]
 _COMPOSE_ADVICE = (
-    "`appswitch app` does not start that by itself: run `appswitch app up --docker -- docker compose up` "
+    "`appswitch app` does not start that by itself: run `appswitch app up -- docker compose up` "
     "(docs/guides/docker.md), use AppSwitch's runtime (docs/guides/compose.md), or write an app.toml"
 )
 

@@ -1,4 +1,4 @@
-"""Runs the proxy of a copy with `--docker`, and is its link to the machine (`features/docker/link.py`).
+"""Runs the proxy of a copy that uses Docker, and is its link to the machine (`features/docker/link.py`).
 
 The runner holds the copy's socket, so clients wait while the proxy restarts. The containers outlast the proxy, and stop
 only when the copy does.
@@ -36,12 +36,12 @@ from appswitch.model.states import UP
 _SEND_TIMEOUT, _MIN_LIFETIME = 10.0, 1.0
 #: Beyond this number, the oldest warning may be logged again.
 _MAX_REMEMBERED_WARNINGS = 256
-_BACKLOG = 4096
 
 
 class DockerProxy:
     """The proxy of one runner. `report` logs a text for the part with a key, or for the whole copy with "".
 
+    It takes over `listener`, the copy's socket.
     `observe` asks the switch, and passes the answer to `on_observation`. `on_change` requests a call of `update`.
     """
 
@@ -51,9 +51,10 @@ class DockerProxy:
         run_dir: RunDir,
         plan: Plan,
         settings: DockerSettings,
+        listener: int,
         stopper: Stopper,
         report: Callable[[str, str], None],
-        observe: Callable[[], None],
+        observe: Callable[[], object],
         on_change: Callable[[], None],
     ) -> None:
         self._loop, self._run_dir, self._plan, self._settings = loop, run_dir, plan, settings
@@ -64,7 +65,7 @@ class DockerProxy:
         self._link: socket.socket | None = None
         self._reader = wire.MessageReader(wire.REPLY_LIMIT)
         self._last_lines = deque[str](maxlen=3)
-        self._acceptor: Acceptor | None = None
+        self._acceptor = Acceptor(loop, listener, self._on_client)
         self._gateway_ports = GatewayPorts(self._send, self._warn)
         self._part_ports: set[int] = set()
         self._start_at = 0.0
@@ -83,7 +84,7 @@ class DockerProxy:
             self._end_process()
         self._plan, self.failure = plan, ""
         self._warned.clear()
-        if self._acceptor and not self.is_ready:
+        if not self.is_ready:
             self._acceptor.stop()
 
     def update(self, shell: Mapping[str, str], is_switch_down: Callable[[], bool]) -> float | None:
@@ -126,9 +127,7 @@ class DockerProxy:
     def finish(self, timeout: float | None) -> None:
         """End the proxy, and stop the containers. If that fails, the status remains, and `app down` tries again."""
         self._end_process()
-        if self._acceptor:
-            self._acceptor.stop()
-            os.close(self._acceptor.fd)
+        os.close(self._acceptor.fd)
         try:
             stopped = housekeeping.stop_containers(self._settings, timeout)
         except DockerError as error:
@@ -143,7 +142,6 @@ class DockerProxy:
         arguments = run_arguments(self._run_dir, docker_plan.proxy_options(self._plan).arguments(), command)
         self._last_lines.clear()
         try:
-            self._acceptor = self._acceptor or self._listen()
             docker_status.write(DockerStatus(self._settings, self.containers))
             self._link, far = socket.socketpair()
             with far:
@@ -163,27 +161,11 @@ class DockerProxy:
         self._link.settimeout(_SEND_TIMEOUT)
         self._loop.on_readable(self._link.fileno(), self._on_readable)
 
-    def _listen(self) -> Acceptor:
-        """Create the copy's socket, which only its user can open. Raises OSError."""
-        path = self._settings.socket
-        os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
-        with suppress(FileNotFoundError):
-            if os.path.isdir(path):  # the engine has started a container that mounts the socket, while that was missing
-                os.rmdir(path)
-            os.unlink(path)
-        with socket.socket(socket.AF_UNIX) as listener:
-            listener.bind(path)
-            os.chmod(path, 0o600)  # nobody can connect before the next call
-            listener.listen(_BACKLOG)
-            listener.setblocking(False)
-            return Acceptor(self._loop, listener.detach(), self._on_client)
-
     def _fail(self, reason: str) -> None:
         self.failure = f"the copy's Docker socket cannot be served: {reason}"
         self.containers = ()
         self._warn(self.failure)
-        if self._acceptor:
-            self._acceptor.start()  # its clients are closed, and do not wait
+        self._acceptor.start()  # its clients are closed, and do not wait
 
     def _end_process(self) -> None:
         self._close_link()
@@ -196,8 +178,7 @@ class DockerProxy:
         if self._link is not None:
             self._loop.forget(self._link.fileno())
             self._link.close()
-        if self._acceptor:
-            self._acceptor.stop()
+        self._acceptor.stop()
         self._link, self._reader, self.gateways = None, wire.MessageReader(wire.REPLY_LIMIT), ()
         self._gateway_ports = GatewayPorts(self._send, self._warn)
 
@@ -232,7 +213,6 @@ class DockerProxy:
                     self._warn(text, key)
 
     def _on_state(self, containers: Sequence[RunningContainer], gateways: Sequence[str]) -> None:
-        assert self._acceptor is not None
         if containers != self.containers or not self.is_ready:
             self.containers, self.is_ready = containers, True
             self._acceptor.start()

@@ -23,9 +23,9 @@ from appswitch.app.parts.process_tree import STEP_INTERVAL
 from appswitch.app.parts.readiness import Observation, ObservedProgram
 from appswitch.app.plan import Invocation, Part, Plan, needed
 from appswitch.app.runner import daemons, dependencies, exits, notices, polling, warnings
+from appswitch.app.runner.copy_docker import CopyDocker
 from appswitch.app.runner.deploy import Deploy
 from appswitch.app.runner.dialers import Dialers
-from appswitch.app.runner.docker_proxy import DockerProxy
 from appswitch.app.runner.instance import PartInstance, PartProcess
 from appswitch.app.runner.markers import Markers
 from appswitch.app.runner.stopper import Stopper, StopRequest
@@ -35,6 +35,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import OpenPort
+from appswitch.features.docker.settings import DockerSettings
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import program_processes
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
@@ -68,8 +69,8 @@ class Runner:
         self.deploy = Deploy(plan, self._instances, self.stopper, self._report)
         self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
         self._dialers = Dialers(loop, run_dir, self.stopper, self.report_for_browser, self._mark_dirty)
-        self._docker = plan.docker and DockerProxy(
-            loop, run_dir, plan, plan.docker, self.stopper, self._report_for_docker, self._observe, self._mark_dirty
+        self._docker = plan.docker and CopyDocker(
+            loop, run_dir, plan, plan.docker, self.stopper, self._report_for_docker, self._observed, self._mark_dirty
         )
         #: The seconds that the containers get to stop, if a command has given them.
         self._container_timeout: float | None = None
@@ -202,8 +203,13 @@ class Runner:
         return any(stop.name and stop.key not in self.plan.parts for stop in self.stopper.stops.values())
 
     @property
-    def has_containers(self) -> bool:
-        return bool(self._docker and self._docker.containers)
+    def uses_docker(self) -> bool:
+        return bool(self._docker and self._docker.is_in_use)
+
+    @property
+    def docker_settings(self) -> DockerSettings | None:
+        """The present settings. Unlike those of the plan, they have what was settled at the first use."""
+        return self._docker.settings if self._docker else None
 
     @property
     def is_active(self) -> bool:
@@ -240,7 +246,7 @@ class Runner:
         return [instance for instances in self._instances.values() for instance in instances]
 
     def _update_docker(self) -> float | None:
-        """Keep the Docker proxy running, once a command has sent its plan. Return the time of the next attempt."""
+        """Serve the Docker socket, once a command has sent its plan. Return the time of the next attempt."""
         if self._docker is None or not self._instances:
             return None
         return self._docker.update(self.last_shell, lambda: self._is_switch_down)
@@ -270,6 +276,10 @@ class Runner:
     def _on_listener_report(self) -> None:
         self._observe_at = min(self._observe_at, self._port_watch.on_report(is_wanted=self._wants_ports()))
         self.is_dirty = True
+
+    def _observed(self) -> Observation:
+        self._observe()
+        return self._observation
 
     def _observe(self) -> None:
         """Poll the switch, update the instances from its answer, and schedule the next poll."""
@@ -512,7 +522,7 @@ class Runner:
         host = self._observation.host_name
         defaults = {"PAGER": "cat", "GIT_PAGER": "cat", **self.browser_variable}
         variables = defaults | self.plan.variables(part, instance.number, host)
-        plan = self.plan._replace(sandbox=instance.sandbox)
+        plan = self.plan._replace(sandbox=instance.sandbox, docker=self.docker_settings)
         options = part.instance_options(instance.number, host).with_tag(app_tags.MANAGED)
         return plan.launch(options, part.folder, shell, variables)
 

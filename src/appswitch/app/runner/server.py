@@ -2,7 +2,8 @@
 
 The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
     up       {plan, named_fields, start, restart, numbers, all_at_once, spares_others, env, distributed, follow, linger,
-             detach, docker}; applies the plan and holds the application, or is refused as `busy` (`turns.py`)
+             detach, docker, for_command}; applies the plan and holds the application, or is refused as `busy`
+             (`turns.py`)
     halt     {reason}; the deploy that this command has begun replaces no further instance
     hold     holds the application without changing it
     keep     keeps the application up even when no command holds it
@@ -154,7 +155,7 @@ class _Server:
         return max(0.0, min(times) - time.monotonic()) if times else None
 
     def _has_work(self) -> bool:
-        """Return whether a part is active, or the copy is wanted and has containers or programs of the user's."""
+        """Return whether a part is active, or the copy is wanted and uses Docker or has programs of the user's."""
         runner = self._runner
         if runner.is_active or runner.is_dirty:
             return True
@@ -162,8 +163,11 @@ class _Server:
         return is_wanted and not self._is_ending and (self._outlasts_parts() or self._run_commands.exist())
 
     def _outlasts_parts(self) -> bool:
-        """Return whether a program in the sandbox may still restart a part, or containers still run."""
-        return self._runner.plan.sandbox is not None or self._runner.has_containers
+        """Return whether a program in the sandbox may still restart a part, or the copy has used Docker."""
+        return self._runner.plan.sandbox is not None or self._runner.uses_docker
+
+    def _docker_digest(self) -> str:
+        return settings.digest if (settings := self._runner.docker_settings) else ""
 
     def _listen_to_sandbox(self, copy_digest: str) -> None:
         try:
@@ -256,6 +260,7 @@ class _Server:
                 client.send_result(runner.last_shell)
             case {"op": "hold"}:
                 client.holds = client.lingers = True
+                self._expect_command(client)
             case {"op": "keep"}:
                 self._is_kept = True
             case {"op": "release"}:
@@ -270,7 +275,7 @@ class _Server:
         plan, runner = request.plan, self._runner
         if self._is_ending or (plan.digest, plan.sandbox_digest) != (runner.plan.digest, runner.plan.sandbox_digest):
             return
-        if plan.docker != runner.plan.docker:
+        if plan.docker_digest != self._docker_digest():
             client.refuse(f"{plan.name} runs with another choice of --docker: run `appswitch app down` first")
             return
         runner.browser_variable = window_requests.browser_variable(self._state, plan, request.shell or {})
@@ -283,6 +288,13 @@ class _Server:
         client.lingers = bool(message.get("linger"))
         client.detaches = bool(message.get("detach"))
         runner.distributed = bool(message.get("distributed"))
+        if message.get("for_command"):
+            self._expect_command(client)
+
+    def _expect_command(self, client: CommandConnection) -> None:
+        """Keep the Docker socket for a client that starts or becomes a command, until the switch lists that."""
+        if self._runner.plan.docker:
+            self._run_commands.expect(client.sock)
 
     def _on_window(self, client: CommandConnection, exit_code: int, lines: list[str]) -> None:
         if exit_code:  # a server that has asked for the window discards the command's output
@@ -333,7 +345,7 @@ class _Server:
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
             "sandbox": runner.plan.sandbox_digest,
-            "docker": runner.plan.docker_digest,
+            "docker": self._docker_digest(),
             "survivors": runner.stopper.survivors[:],
         }
         for client in self._clients:

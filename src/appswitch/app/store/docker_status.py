@@ -6,13 +6,15 @@ The runner removes the file once it has stopped the containers, so one that rema
 import hashlib
 import json
 import os
+import shutil
 from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.app.store.state import StateDir
+from appswitch.control.errors import SwitchError
 from appswitch.features.docker.link import RunningContainer
-from appswitch.features.docker.settings import SOCKET_SUFFIX, DockerSettings
+from appswitch.features.docker.settings import SOCKET_SUFFIX, DockerSettings, is_address
 from appswitch.linux import storage
 from appswitch.model.sandbox.user_folders import DOCKER
 
@@ -22,6 +24,7 @@ class DockerStatus(NamedTuple):
 
     settings: DockerSettings
     containers: Sequence[RunningContainer] = ()
+    has_proxy: bool = True  # without one, the copy has started no container
 
 
 def socket_path(copy: StateDir) -> str:
@@ -29,24 +32,37 @@ def socket_path(copy: StateDir) -> str:
     return f"{copy.home}/{DOCKER}/{hashlib.sha256(os.fsencode(copy.path)).hexdigest()[:12]}{SOCKET_SUFFIX}"
 
 
+def check_address(copy: StateDir) -> None:
+    """Raise SwitchError unless DOCKER_HOST can name a copy's socket."""
+    if not is_address(socket_path(copy)):
+        raise SwitchError(f"Docker cannot use a socket in {copy.home}: set XDG_STATE_HOME to a short, plain path")
+
+
+def home_of(settings: DockerSettings) -> str:
+    """Return the state home that has a copy's socket."""
+    return os.path.dirname(os.path.dirname(settings.socket))
+
+
 def read(copy: StateDir) -> DockerStatus | None:
     """Return what the copy's runner has last written, or None if it has no Docker of its own."""
     with suppress(OSError, ValueError, LookupError, TypeError), open(_path(socket_path(copy)), "rb") as file:
         document = json.load(file)
         containers = [RunningContainer.from_json(row) for row in document["containers"]]
-        return DockerStatus(DockerSettings.from_json(document["settings"]), containers)
+        return DockerStatus(DockerSettings.from_json(document["settings"]), containers, document.get("has_proxy", True))
     return None
 
 
 def write(status: DockerStatus) -> None:
     """Replace the file. Raises OSError."""
     path = _path(status.settings.socket)
-    document = {"settings": status.settings._asdict(), "containers": [each._asdict() for each in status.containers]}
+    containers = [each._asdict() for each in status.containers]
+    document = {"settings": status.settings._asdict(), "containers": containers, "has_proxy": status.has_proxy}
     storage.replace_without_sync(path, json.dumps(document).encode())
 
 
 def remove(settings: DockerSettings) -> None:
-    """Remove the file and the socket."""
+    """Remove the file, the socket and Compose's locks."""
+    shutil.rmtree(settings.lock_folder, ignore_errors=True)
     for path in (_path(settings.socket), settings.socket):
         with suppress(OSError):
             os.unlink(path)

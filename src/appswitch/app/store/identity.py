@@ -74,26 +74,26 @@ def own_browser_name(record: CopyRecord, others: Iterable[CopyRecord], machine: 
     return f"{record.name}-{record.id}" if is_taken else wanted
 
 
-def docker_owner(record: CopyRecord, site: Site, others: Iterable[CopyRecord], *, is_worktree: bool) -> str:
-    """Return the text that labels a copy's objects in Docker. Once the copy has one, it keeps that.
+def docker_owner(record: CopyRecord, site: Site, others: Iterable[CopyRecord], *, needs_prefix: bool) -> str:
+    """Return the text that labels a copy's objects in Docker. It keeps one that it has, unless that lacks a prefix.
 
     The first derives from the token, so that objects which are older than the record stay the copy's.
     """
-    if record.docker_owner and names.Names(record.docker_owner).is_separate == (is_worktree or bool(record.as_name)):
+    if record.docker_owner and not (names.is_main(record.docker_owner) and (needs_prefix or record.as_name)):
         return record.docker_owner
     token, subfolder = f"{os.path.basename(site.path)}\0{site.path}", ""
     if record.checkout:
         token, subfolder = record.checkout.token, record.subfolder
-    owner = derive_owner(token, subfolder, record.as_name, is_worktree=is_worktree)
+    owner = derive_owner(token, subfolder, record.as_name, needs_prefix=needs_prefix)
     if any(each.docker_owner == owner and each.file and not evidence(each, site) for each in others):
-        return derive_owner(token, record.id, record.as_name, is_worktree=is_worktree)  # a copy has moved from here
+        return derive_owner(token, record.id, record.as_name, needs_prefix=needs_prefix)  # a copy has moved from here
     return owner
 
 
-def derive_owner(token: str, subfolder: str, as_name: str, *, is_worktree: bool) -> str:
+def derive_owner(token: str, subfolder: str, as_name: str, *, needs_prefix: bool) -> str:
     """Derive an owner. The token begins with the name that its folder had first, which people can recognize."""
     digest = _digest(str(os.geteuid()), token, subfolder, as_name)
-    if not as_name and not is_worktree:
+    if not as_name and not needs_prefix:
         return names.main_owner(digest)
     return names.separate_owner(as_name or token.partition("\0")[0], digest)
 

@@ -75,6 +75,8 @@ class CopyRecord(NamedTuple):
     docker_owner: str = ""  # the text that labels its objects in Docker
     docker_engines: Sequence[str] = ()  # the sockets of the engines that may have such objects
     origins: Mapping[str, Origin] = {}  # by the directory of each run
+    #: The labels of the objects with plain names that it keeps, or None until `docker_owners.py` has settled that.
+    docker_kept: Sequence[str] | None = None
 
     @property
     def id(self) -> str:
@@ -105,11 +107,13 @@ def read(path: Path) -> CopyRecord | None:
     with suppress(*files.DAMAGE):
         document = json.loads(path.read_bytes())
         if document["version"] == formats.COPY_FILE:
+            kept = document.setdefault("docker_kept", None)
             record = CopyRecord(path, *(document[field] for field in CopyRecord._fields[1:]))
             return record._replace(
                 folder=_folder_id(document["folder"]),
                 checkout=document["checkout"] and KnownCheckout.from_json(document["checkout"]),
                 docker_engines=tuple(record.docker_engines),
+                docker_kept=None if kept is None else tuple(kept),
                 origins={run: Origin.from_json(fields) for run, fields in document["origins"].items()},
             )
     return None

@@ -85,22 +85,40 @@ class CopyRegistry:
         del self._sites[folder]  # it may have a new token
         return record
 
-    def use_docker(self, record: CopyRecord, engine: str) -> CopyRecord:
+    def at(self, path: Path) -> CopyRecord:
+        if path not in self._records:
+            raise SwitchError(f"the copy's record {path} is gone: run `appswitch app down`, then `appswitch app up`")
+        return self._records[path]
+
+    def find_or_draft(self, file: Path, as_name: str, home: str) -> CopyRecord:
+        """Like `find`, but describe a copy that has no record by one that is not stored."""
+        return self.find(file, as_name) or records.new(home)._replace(file=str(file), as_name=as_name)
+
+    def docker_owner(self, record: CopyRecord, *, needs_prefix: bool = False) -> str:
+        """Return the text that labels a copy's objects in Docker. A worktree's always has a prefix."""
+        folder = Path(record.folder_path)
+        needs_prefix |= checkouts.around(folder).is_worktree
+        return identity.docker_owner(record, self.site_of(folder), self._others(record), needs_prefix=needs_prefix)
+
+    def use_docker(
+        self, record: CopyRecord, engine: str, kept: Sequence[str] | None, *, needs_prefix: bool = False
+    ) -> CopyRecord:
         """Give a registered copy its owner in Docker, and store that this engine may have its objects."""
         folder = Path(record.folder_path)
         checkout = checkouts.around(folder)
         try:
             record = self._change(record, checkout=checkouts.mark(checkout, self._checkouts()))
         except OSError as error:
-            raise SwitchError(
-                f"cannot record which containers are this copy's ({error.strerror}: {error.filename}): fix that, or "
-                "add --no-docker"
-            ) from None
-        site, others = self._inspect(folder), self._others(record)
-        owner = identity.docker_owner(record, site, others, is_worktree=checkout.is_worktree)
+            if needs_prefix or checkout.is_worktree:  # the main folder's objects are found without a token
+                raise SwitchError(
+                    f"cannot record which containers are this copy's ({error.strerror}: {error.filename}): fix that, "
+                    "or add --no-docker"
+                ) from None
+        self._sites.pop(folder, None)  # it may have a new token
+        owner, others = self.docker_owner(record, needs_prefix=needs_prefix), self._others(record)
         earlier = [each for each in others if each.docker_owner == owner and not each.file]
         engines = {engine, *(path for each in (record, *earlier) for path in each.docker_engines)}
-        record = self._change(record, docker_owner=owner, docker_engines=tuple(sorted(engines)))
+        record = self._change(record, docker_owner=owner, docker_engines=tuple(sorted(engines)), docker_kept=kept)
         for each in earlier:
             self.remove(each)
         return record

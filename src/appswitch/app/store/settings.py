@@ -29,7 +29,7 @@ class RepositoryValues(NamedTuple):
     """The settings of one repository. The field names are JSON keys."""
 
     host_ports: HostPorts = ()
-    docker: bool | None = None  # None leaves the choice to the application's file
+    docker: bool | None = None  # None leaves the choice to the application's file, or to the default
     commands: Mapping[str, SharedCommand] = {}  # by the path of their folder below a checkout's root
 
 

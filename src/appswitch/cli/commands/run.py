@@ -20,7 +20,7 @@ from appswitch.control import client, sandbox_socket, wire
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
-from appswitch.launch import confine, execution, peer_names, privileged_programs
+from appswitch.launch import confine, covers, execution, peer_names, privileged_programs
 from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.linux.isolation import apparmor_label
 from appswitch.model.options import program_spec, run_arguments
@@ -177,10 +177,9 @@ def _describe_proxies(request: RegisterProgram, password_path: str | None) -> No
 
 def _inherited_environment(registration: wire.Message, prefix: str) -> dict[bytes, bytes]:
     """Return this process's environment, without proxy variables if the switch uses a proxy for the program."""
-    if not registration["uses_proxy"]:
-        return confine.inherited_environment()
-
-    return run_proxy.without_variables(confine.inherited_environment(), prefix)
+    environment = confine.inherited_environment()
+    environment.pop(covers.VARIABLE.encode(), None)
+    return run_proxy.without_variables(environment, prefix) if registration["uses_proxy"] else environment
 
 
 def _find_user(text: str | None) -> UserAccount | None:
@@ -285,6 +284,7 @@ def _confine_and_attach(
         io_uring=spec.io_uring,
         hostname_address=registration["hostname_address"],
         mac=bytes.fromhex(registration["mac"]),
+        covers=() if spec.sandbox else covers.decode(os.environ),
     )
     trace_path = values.one("--trace")
     trace_fds = [] if trace_path is None else [_start_trace_writer(trace_path)]

@@ -1,11 +1,9 @@
 """Stops, lists and removes a copy's objects, directly at the engine. The functions raise DockerError."""
 
 import math
-import os
-import re
-from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from typing import NamedTuple
 
 from appswitch.features.docker import contexts, usage
 from appswitch.features.docker.endpoints import ApiCall
@@ -14,17 +12,19 @@ from appswitch.features.docker.images import catalog
 from appswitch.features.docker.names import (
     CONTAINERS,
     KINDS,
-    OWNER_LABEL,
-    PROJECT_LABEL,
-    VOLUMES,
     Names,
-    labels_of,
     name_of,
 )
 from appswitch.features.docker.settings import DockerSettings, Document
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 
 _MAX_PARALLEL_STOPS = 32
 _RUNNING_STATES = ("running", "paused", "restarting")
+
+
+class Survey(NamedTuple):
+    has_containers: bool
+    other_ports: set[int]  # the fixed ports of the machine that containers have published
 
 
 def stop_containers(settings: DockerSettings, timeout: float | None) -> list[str]:
@@ -50,11 +50,11 @@ def stop_containers(settings: DockerSettings, timeout: float | None) -> list[str
     return sorted(names.shown(name_of(row)) for row in running)
 
 
-def objects_of(engine_path: str, owner: str) -> dict[str, list[Document]]:
-    """Return the objects that a copy has created, by kind, in the order in which they can be removed."""
+def objects_of(engine_path: str, names: Names) -> dict[str, list[Document]]:
+    """Return the objects that a copy has created or kept, by kind, in the order in which they can be removed."""
     engine = DockerEngine(engine_path, contexts.TIMEOUT)
-    found = {kind: engine.list(kind, f"{OWNER_LABEL}={owner}") for kind in KINDS}
-    found[catalog.IMAGES] = catalog.private_tags(engine, owner)
+    found = {kind: [row for row in engine.list(kind) if names.owner_of(row) == names.owner] for kind in KINDS}
+    found[catalog.IMAGES] = catalog.private_tags(engine, names.owner)
     return {kind: rows for kind, rows in found.items() if rows}
 
 
@@ -70,25 +70,9 @@ def remove(engine_path: str, objects: dict[str, list[Document]]) -> None:
                 reply.json()
 
 
-def first_warnings(settings: DockerSettings, folders: Collection[str]) -> list[str]:
-    """Say if a copy starts without its folder's earlier data, or with another folder's.
-
-    Compose names a project after its folder by default, so the names of `folders` tell which projects are meant.
-    """
-    engine, names = DockerEngine(settings.engine, contexts.TIMEOUT), Names.of(settings)
-    projects = {re.sub(r"[^a-z0-9_-]", "", os.path.basename(folder).lower()).lstrip("_-") for folder in folders}
-    containers = engine.list(CONTAINERS)
-    if not names.is_separate:
-        namesakes = (row for row in containers if labels_of(row).get(PROJECT_LABEL) in projects)
-        return list(dict.fromkeys(filter(None, (usage.sharing_warning(row, settings.root) for row in namesakes))))
-    volumes = engine.list(VOLUMES)
-    if any(names.owner_of(row) == names.owner for row in (*containers, *volumes)):
-        return []
-    earlier = [row for row in containers if not names.owner_of(row) and usage.is_from_checkout(row, settings.root)]
-    earlier += [row for row in volumes if not names.owner_of(row) and labels_of(row).get(PROJECT_LABEL) in projects]
-    if not earlier:
-        return []
-    return [
-        f"this copy starts with new containers and empty volumes. The folder's earlier ones "
-        f"({', '.join(sorted(map(name_of, earlier))[:10])}) keep their data, and a plain terminal still reaches them"
-    ]
+def survey(settings: DockerSettings) -> Survey:
+    """Look at all containers for a copy whose proxy does not run."""
+    rows, known = DockerEngine(settings.engine, contexts.BRIEF_TIMEOUT).list(CONTAINERS), usage.read(settings)
+    is_own = (known.is_own(row, settings) or usage.is_from_checkout(row, settings.root) for row in rows)
+    ports = {port.get("PublicPort") or 0 for row in rows for port in row.get("Ports") or ()}
+    return Survey(any(is_own), {port for port in ports if 0 < port < FIRST_EPHEMERAL_PORT})

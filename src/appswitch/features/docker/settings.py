@@ -7,14 +7,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.control.errors import SwitchError
+from appswitch.features.docker import shell_variables
 
 #: A JSON object of Docker's API.
 Document = dict[str, Any]
 DEFAULT_SOCKET = "/var/run/docker.sock"
-#: The end of the path of every copy's socket.
-SOCKET_SUFFIX = ".copy.sock"
-#: These variables would lead a client past the copy's socket, or make it speak TLS there.
-_OVERRIDING_VARIABLES = ("DOCKER_CONTEXT", "DOCKER_TLS", "DOCKER_TLS_VERIFY", "DOCKER_CERT_PATH")
+SOCKET_SUFFIX = shell_variables.SOCKET_SUFFIX
+#: sun_path holds 108 bytes, including the terminating NUL (unix(7)).
+_MAX_ADDRESS = 107
 
 
 class DockerError(SwitchError):
@@ -35,11 +35,16 @@ class DockerSettings(NamedTuple):
     #: Labels as KEY=VALUE, of objects with plain names that a separate copy had before it got its prefix.
     kept: Sequence[str] = ()  # this copy's
     kept_by_others: Sequence[str] = ()
+    record: str = ""  # the path of the copy's record
+    refusal: str = ""  # if this is set, the socket answers each request with it
+    is_expected: bool = False  # the project is known to use Docker
+    other_ports: Sequence[int] = ()  # the machine's ports that containers outside the copy have published
 
     @classmethod
     def from_json(cls, fields: Mapping[str, Any]) -> DockerSettings:
-        settings = cls(**{name: fields[name] for name in cls._fields if name in fields})
-        return settings._replace(kept=tuple(settings.kept), kept_by_others=tuple(settings.kept_by_others))
+        values: dict[str, Any] = {name: fields[name] for name in cls._fields if name in fields}
+        values |= {name: tuple(value) for name, value in values.items() if isinstance(value, list)}
+        return cls(**values)
 
     @property
     def digest(self) -> str:
@@ -51,7 +56,17 @@ class DockerSettings(NamedTuple):
         """The path of the file that lists the containers which the copy has used."""
         return f"{os.path.dirname(self.socket)}/{self.owner}.used"
 
+    @property
+    def lock_folder(self) -> str:
+        """The folder in which `docker compose watch` has its locks, which are named after the project alone."""
+        return self.socket.removesuffix(SOCKET_SUFFIX) + ".locks"
+
     def environment(self, variables: Mapping[str, str]) -> dict[str, str]:
-        """Return the variables with which Docker's clients use the copy's socket."""
-        kept = {name: value for name, value in variables.items() if name not in _OVERRIDING_VARIABLES}
-        return kept | {"DOCKER_HOST": f"unix://{self.socket}"}
+        """Return the variables with which Docker's clients use the copy's socket, or else the path that it covers."""
+        path = self.socket if is_address(self.socket) else self.engine or DEFAULT_SOCKET
+        return shell_variables.leading_to(variables, path)
+
+
+def is_address(path: str) -> bool:
+    """Return whether DOCKER_HOST can name the socket at this path."""
+    return len(os.fsencode(path)) <= _MAX_ADDRESS and set(path).isdisjoint("%?#")

@@ -3,6 +3,7 @@
 import json
 import os
 from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 from appswitch.features.docker.names import FOLDER_LABEL, Names, labels_of
@@ -46,6 +47,9 @@ def is_from_checkout(container: Document, root: str) -> bool:
     if not os.path.isabs(folder):
         return False
     folder = os.path.realpath(folder)
+    if (real_root := os.path.realpath(root)) != root:  # it lies behind a `current` link, so each release counts
+        link = next(each for each in (Path(root), *Path(root).parents) if each.is_symlink())
+        return Path(folder).is_relative_to(link.resolve().parent if link.name == "current" else real_root)
     while folder not in (root, "/") and not _is_checkout(folder):
         folder = os.path.dirname(folder)
     return folder == root
@@ -63,6 +67,6 @@ def sharing_warning(container: Document, root: str) -> str | None:
     if not folder or not os.path.isdir(folder) or is_from_checkout(container, root):
         return None
     return (
-        f"this folder shares its containers and their data with {folder}, because neither is a git worktree: for "
-        "separate ones, use `git worktree add`, or give this copy a name with --as NAME"
+        f"this folder uses containers and data of {folder}, which is another project's: for separate ones, give this "
+        "copy a name with --as NAME"
     )

@@ -27,7 +27,12 @@ OPTIONAL_PORTS = "app.optional-ports"
 EXCLUSIVE_IN_CLUSTER = "app.exclusive-in-cluster"
 #: Marks a part with `exclusive-ports = false`. It shares a port with other parts that have this tag.
 SHARES_PORTS = "app.shares-ports"
-KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON, OPTIONAL_PORTS, EXCLUSIVE_IN_CLUSTER, SHARES_PORTS)
+#: The machine's ports that may be those of another copy's containers: `ALL_PORTS`, or numbers joined by dots.
+OTHERS_PORTS, ALL_PORTS = "app.others-ports", "all"
+KEYS = (
+    *(PART, NEEDS, FILE, MANAGED, PRIVATE, SINGLETON),
+    *(OPTIONAL_PORTS, EXCLUSIVE_IN_CLUSTER, SHARES_PORTS, OTHERS_PORTS),
+)
 #: The part name under which listings and policies see a command of `app run`.
 COMMAND_PART = "app-run"
 #: The process name of a runner, which is the parent of the programs that `app up` starts.
@@ -88,6 +93,11 @@ def visible_tags(row: Mapping[str, Any]) -> list[str]:
 
 def file_digests(tags: Tags) -> set[str]:
     return {value for key, value in tags if key == FILE}
+
+
+def may_be_another_copys(tags: Tags, port: int) -> bool:
+    """Return whether a port of the machine may lead a program to the container of another copy."""
+    return not {ALL_PORTS, str(port)}.isdisjoint(dict(tags).get(OTHERS_PORTS, "").split("."))
 
 
 def from_different_files(one: Tags, other: Tags) -> bool:

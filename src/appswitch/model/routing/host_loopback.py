@@ -27,6 +27,10 @@ MACHINE = "machine"
 SWITCH = "switch"
 
 _NOT_BY_GATEWAY = Deny("--egress gateway does not lead to this machine's localhost", OUTSIDE, outside=True)
+_MAY_BE_MAIN_FOLDERS = (
+    "this machine listens there, but that may be the main folder's container, and the copy has a localhost of its own: "
+    "start this copy's container, as with `appswitch app run -- docker compose up -d`"
+)
 
 
 class MachinePort(NamedTuple):
@@ -71,15 +75,20 @@ def decide(
 def _explain(caller: Caller, allowed: HostPorts, to: MachinePort, also_refused: Iterable[int]) -> HostRoute:
     """Return the refusal of a port at which the machine listens."""
     is_copy = bool(app_tags.file_digests(caller.identity.tags))
+    tags = caller.identity.tags
+    is_others = to.port < FIRST_EPHEMERAL_PORT and app_tags.may_be_another_copys(tags, to.port)
     if to.binder:
         reason = f"{to.binder} has bound that port, so this machine's own server does not replace it"
-        if is_copy:
+        if is_copy and not is_others:
             flag = host_ports.show(host_ports.union(() if allowed == host_ports.ALL else allowed, [to.port]))
             reason += f" (for that: `appswitch app down`, then `appswitch app up --host-ports {flag}`)"
         return HostRoute(Refuse(reason), is_notable=host_ports.includes(allowed, to.port))
     if advice := _proxy_advice(caller, to):
         return HostRoute(Refuse(f"this machine listens there, but {advice}"), is_notable=is_copy)
-    fixed_ports = host_ports.union(allowed, (port for port in (*also_refused, to.port) if port < FIRST_EPHEMERAL_PORT))
+    if is_others:
+        return HostRoute(Refuse(_MAY_BE_MAIN_FOLDERS), is_notable=True)
+    advisable = (port for port in (*also_refused, to.port) if not app_tags.may_be_another_copys(tags, port))
+    fixed_ports = host_ports.union(allowed, (port for port in advisable if port < FIRST_EPHEMERAL_PORT))
     remedy = _remedy(caller, fixed_ports, to.port, is_copy=is_copy)
     reason = f"this machine listens there, but {'the copy' if is_copy else 'the program'} has a localhost of its own"
     return HostRoute(Refuse(f"{reason}: to reach the machine's, {remedy}"), is_notable=is_copy)

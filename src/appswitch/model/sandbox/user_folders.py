@@ -8,7 +8,7 @@ from appswitch.model.sandbox.home import XDG_FOLDERS
 STATE_LINKS = "state-homes"
 #: The folder of a state home that has the browser profiles of `appswitch app browse`.
 BROWSERS = "browsers"
-#: The folder of a state home that has the sockets and the records of `appswitch app up --docker`.
+#: The folder of a state home that has the sockets and the records of the copies' own Docker.
 DOCKER = "docker"
 #: The kinds of browsers.
 CHROMIUM, FIREFOX = "chromium", "firefox"

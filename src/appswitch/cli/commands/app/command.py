@@ -11,6 +11,7 @@ from appswitch.cli.commands.app import (
     attach,
     browse,
     config,
+    env,
     focus,
     inside,
     own_copy,
@@ -57,12 +58,12 @@ _UP = Subcommand(
         _READY_TIMEOUT,
         _ENV_FILE,
         _HOST_PORTS,
-        Option("--docker", "", "give each copy its own Docker containers and data; remembered for all worktrees"),
-        Option("--no-docker", "", "end that; the copies' containers and volumes are kept"),
+        Option("--docker", "", "end --no-docker, and refuse to start a copy that cannot have its own Docker"),
+        Option("--no-docker", "", "let all copies share Docker's containers and data; remembered for all worktrees"),
         *arguments.SANDBOX_OPTIONS,
     ),
     examples=("", "-d", "-- npm run dev", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
-    common_options="--detach --only --env-file --host-ports --docker --timeout --sandbox --egress-allow --file --as",
+    common_options="--detach --only --env-file --host-ports --no-docker --timeout --sandbox --egress-allow --file --as",
     option_groups={
         "Options": "--detach --only --forget-parts --forget-command --force --all-at-once --timeout --env-file "
         "--host-ports --docker --no-docker",
@@ -78,8 +79,8 @@ the repository, and wins over a Procfile. Words that all name parts of the folde
 Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses to
 add a part that another host runs, unless that has `instances`. That guards against mistakes, and is no lock.
 
-With --docker, the Docker commands of the parts and of `app run` act on this copy alone, and its containers' ports are
-on its localhost. The main folder's copy keeps its containers. A plain terminal is outside every copy.
+The Docker commands of the parts and of `app run` act on this copy alone, and its containers' ports are on its
+localhost. The main folder's copy keeps its containers. A plain terminal needs `app env` for that.
 
 After --sandbox, all parts and every `app run` in that folder are confined as by `appswitch run --sandbox`. Each of
 its options is remembered until you give it again. `up` then refuses edits that would widen the sandbox. Inside,
@@ -103,7 +104,10 @@ _PRUNE = Subcommand(
     "stop the copies whose folder is gone",
     stop.prune,
     "Stop all your copies whose folder was removed or moved, and delete their logs and browser profiles.",
-    (_STOP_TIMEOUT, Option("--docker", "", "also remove the containers, volumes and networks of removed worktrees")),
+    (
+        _STOP_TIMEOUT,
+        Option("--docker", "", "also remove the containers, volumes, networks and tags of removed worktrees"),
+    ),
     examples=("", "--docker"),
     details="""
 `appswitch app ps --all` marks these copies with (gone). Without --docker, what they have left in Docker is only
@@ -182,6 +186,23 @@ A setting is named after its option. Its scope is all worktrees of the repositor
 this host. A copy that runs stays as it is until the next `up`.
 
 JSON: [{setting, value, scope}].""",
+)
+_ENV = Subcommand(
+    "env",
+    "",
+    "print the variables that lead `docker` to this copy",
+    env.env,
+    "Print the variables with which `docker` in a plain terminal acts on this copy.",
+    (OUTPUT,),
+    examples=("", "-o json"),
+    details="""
+Run `eval "$(appswitch app env)"` in a shell, or put that line into .envrc. In fish, run `appswitch app env | source`.
+While the copy is down, `docker` then fails.
+
+The terminal's localhost still reaches the ports that Docker holds for the main folder. So run database clients and
+migrations under `app run`.
+
+JSON: {VARIABLE: value}.""",
 )
 _FOCUS = Subcommand(
     "focus",
@@ -291,6 +312,7 @@ COMMAND = ParentCommand(
         _ATTACH,
         _PS,
         _CONFIG,
+        _ENV,
         _BROWSE,
         _FOCUS,
         _RUN,

@@ -22,7 +22,7 @@ from appswitch.launch import confine
 #: These subcommands mean the caller's copy in any folder.
 _ALWAYS_OWN = ("ps", "logs", "restart", "up", "run")
 #: These mean it unless the current folder has another application.
-_OWN_BY_DEFAULT = ("down", "attach", "focus", "browse", "config")
+_OWN_BY_DEFAULT = ("down", "attach", "focus", "browse", "config", "env")
 
 
 def prepare(name: str, values: Values, args: list[str]) -> None:

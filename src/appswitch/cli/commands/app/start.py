@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 
 from appswitch.app import status
 from appswitch.app.command import become, run_command
-from appswitch.app.copy import apply, compare, hosts, planning, start_commands, stopping
+from appswitch.app.copy import apply, compare, docker, hosts, planning, start_commands, stopping
 from appswitch.app.copy.apply import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.app.copy.locate import Locator
 from appswitch.app.file import releases
@@ -113,6 +113,14 @@ def run(values: Values, command: list[str]) -> int:
     change = compare.for_command(copy, planning.load(copy), find_or_start_switch)
     plan, placement, request = change.plan, change.placement, StartRequest(change, options)
     run_dir = placement.state.run_dir
+    is_by_systemd = not request.state.has_runner() and any(
+        diagnosis.is_part(program) and not program.managed
+        for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)
+    )
+    if is_by_systemd and not docker.choice_of(copy, plan):  # its parts use the machine's Docker
+        plan = plan._replace(docker=None)
+    elif plan.docker is None and request.state.has_runner() and not placement.previous_status().distributed:
+        plan = docker.unserved(copy, plan, placement.state)
     variables = plan.env | {APP_VARIABLE: plan.name} | _switch_variable(plan, run_dir)
     launch = plan.launch(plan.options, _command_folder(plan), planning.environment_in(plan, placement.state), variables)
     argv = run_command(run_dir, launch.options, command)
@@ -123,11 +131,8 @@ def run(values: Values, command: list[str]) -> int:
         if problem := readiness.name_conflict(plan, readiness.observe(run_dir, plan.digest, plan.hosts)):
             raise SwitchError(problem)
         become(argv, env)
-    if not request.state.has_runner() and any(
-        diagnosis.is_part(program) and not program.managed
-        for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)
-    ):
-        become(argv, env)  # systemd already runs the application
+    if is_by_systemd:
+        become(argv, env)
     with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
         if placement.replaced_keys:  # the replaced copy would have outlasted this command
             session.send("keep")

@@ -60,7 +60,7 @@ def export(values: Values, args: list[str]) -> int:
             f"{plan.name} runs in a sandbox, which is stored for you alone, so units could lose it: use `appswitch app "
             "up`, or end the sandbox with `appswitch app up --no-sandbox`"
         )
-    if docker.is_wanted(copy, plan):
+    if docker.choice_of(copy, plan):
         raise SwitchError(
             f"{plan.name} has its own Docker, which only a runner serves, so units would use other containers: use "
             "`appswitch app up`, or end that with `appswitch app up --no-docker`"
@@ -203,6 +203,8 @@ def exec_part(values: Values, args: list[str]) -> int:
             options = options.adding(ProgramSpec.open, str(procfile.expected_port(part.command, part.env["PORT"])))
         command = args[1:] or part.command
     state = own[0].state if own else StateDir(run_dir, plan.name, paths.user_state(os.environ))
+    if "INVOCATION_ID" not in os.environ or os.environ.get("SYSTEMD_EXEC_PID", str(os.getpid())) != str(os.getpid()):
+        plan = docker.unserved(copy, plan, state)  # only a unit uses the machine's Docker
     launch = plan.launch(options, part.folder, planning.environment_in(plan, state), plan.variables(part, number, host))
     planning.create_folders(plan, keys)
     os.chdir(launch.folder)

@@ -1,4 +1,4 @@
-"""Keeps from a sandbox the browser profiles of `app browse`, and the copies' sockets of `app up --docker`."""
+"""Keeps from a sandbox the browser profiles of `app browse`, and the copies' Docker sockets."""
 
 import os
 
