@@ -268,7 +268,7 @@ test-compose: core
 	@folder="$(COMPOSE_DIR)" && folder="$${folder:-$$(tools/compose.sh build/compose)}" && \
 	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/compose/check_setups.py $(PYTEST_ARGS)
 
-# `app up --docker` with Compose 5 on Debian's engine, and on the newest also with Buildx and Testcontainers (as root).
+# A copy's own Docker with Compose 5 on Debian's engine, and on the newest also with Buildx and Testcontainers (as root).
 test-app-docker: core
 	@tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh patchelf >/dev/null
 	@test -d build/testcontainers || $(VENV_PYTHON) -m pip install --quiet --target build/testcontainers 'testcontainers>=4,<5'

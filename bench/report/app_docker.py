@@ -28,7 +28,7 @@ def markdown(run: Run) -> str:
     text = f"""
 ## A copy's published ports
 
-An ordinary user runs a worktree with [`app up --docker`](../guides/docker.md). Two clients reach the same container:
+An ordinary user runs a worktree with [its own Docker](../guides/docker.md). Two clients reach the same container:
 one from a plain terminal, and one from `app run`, whose data passes the copy's proxy as well as the engine's. A request
 is one byte each way, and iperf sends the stream.
 

@@ -73,7 +73,7 @@ _IN_SANDBOX = ("allow", "app", "denials", "completion", "version")
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
 _OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, MARKER, _DEBUG_VARIABLE, interpreter.DEBUG_VARIABLE}
-_OTHER_VARIABLES |= {SHARE_VARIABLE}
+_OTHER_VARIABLES |= {SHARE_VARIABLE, VARIABLE_PREFIX + "DOCKER_REPLACED"}
 _OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE", "HOST", "NEEDS", "URL")}
 
 

@@ -92,7 +92,7 @@ def test_a_clone_is_refused_while_the_owner_is_unclear(desk):
     refusal = review.refusal_inside("docker-compose down -v")
     assert "has volumes that are older than this folder" in refusal
     assert "--as NAME" in refusal
-    review.named("review").inside("docker-compose down -v")
+    review.named("trial").inside("docker-compose down -v")
     assert desk.real("volume") == {"shop_data"}
 
 
@@ -130,7 +130,7 @@ def test_a_terminal_with_the_copys_variables_acts_on_that_copy(desk):
     main = desk.project(QUICK)
     fix, hook = main.worktree(), 'export DOCKER_HOST=unix:///run/docker.sock; eval "$(appswitch app env)"'
     main.sh("docker volume create main")
-    assert ".copy.sock" in fix.refusal(f"{hook}; docker volume ls")
+    assert "Cannot connect" in fix.refusal(f"{hook}; docker volume ls")
 
     script = "appswitch app up -d &>/dev/null; docker volume create fix >/dev/null; docker volume ls -q"
     assert fix.sh(f'{hook}; eval "$(appswitch app env)"; {script}; echo $APPSWITCH_APP').split() == ["fix", "fix.shop"]

@@ -59,7 +59,7 @@ def test_an_unclear_owner_is_refused(kin, objects):
 def test_a_clone_keeps_its_own_project_and_what_its_socket_has_created():
     second = SECOND._replace(expected={"review"}, owners={"main.b"})
     objects = [container(FIRST), volume(400, "review", "main.b"), PlainObject("", "main.b")]
-    assert winners(FIRST, second, objects) == ["/shop"]
+    assert winners(FIRST._replace(owners={"main.a"}), second, objects) == ["/shop"]
     assert kept_labels(second, [FIRST], objects) == ("com.docker.compose.project=review", "appswitch-app.copy=main.b")
     assert kept_labels(second, [FIRST], [*objects, PlainObject("shop", "main.b")])[1:] == ()
 

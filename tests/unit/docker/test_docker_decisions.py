@@ -1,4 +1,4 @@
-"""The pure decisions of the proxy of `app up --docker`."""
+"""The pure decisions of a copy's Docker proxy."""
 
 import json
 

@@ -42,7 +42,7 @@ class UnclearOwner(SwitchError):
     def __init__(self, project: str, reason: str) -> None:
         super().__init__(
             f"Docker's Compose project {project} {reason}, so this copy could destroy another folder's data. For empty "
-            "containers and volumes of its own, start the copy with --as NAME. If the data is this folder's, run "
+            "containers and volumes of its own, give it another name with --as NAME. If the data is this folder's, run "
             "`docker compose up -d --force-recreate` here once, outside the copy"
         )
 
@@ -56,30 +56,17 @@ def has_plain_names(own: DockerFolder, kin: Sequence[DockerFolder], objects: Col
     rivals = [each for each in kin if each.clone != own.clone]
     ours = [own, *(each for each in kin if each.clone == own.clone)]
     contested = {each.project for each in objects} & _projects(ours, objects) & _projects(rivals, objects) - {""}
-    # Whoever starts a shared project creates its containers again, so the creator of a volume counts first.
-    owners = {owner for folder in (*ours, *rivals) for owner in folder.owners}
-    labelled = {each.project for each in objects if each.is_volume and each.owner in owners}
-    evidence = [each for each in objects if each.is_volume or each.project not in labelled]
-    mine = {project for project in contested if _has_created(ours, project, evidence)}
-    theirs = {project for project in contested if _has_created(rivals, project, evidence)}
-    if mine and theirs:
-        raise UnclearOwner(min(mine & theirs or theirs), f"is also used by {rivals[0].root}")
-    volumes = [each for each in objects if each.is_volume and each.project in mine - labelled]
-    if theirs or (volumes and all(each.created < own.created for each in volumes)):
-        return False
-    if mine:
-        return True
+    answers = {project: _is_ours(project, ours, rivals, objects) for project in sorted(contested)}
+    for project, answer in answers.items():
+        if answer is None or len(set(answers.values())) > 1:
+            raise UnclearOwner(project, f"may also be that of {rivals[0].root}")
+    if answers:
+        return all(answers.values())
 
     for project in sorted(own.expected):
-        volumes = [each for each in objects if each.project == project and each.is_volume]
-        if not volumes or _has_created(ours, project, objects):
-            continue
-        is_older = all(each.created < own.created for each in volumes)
-        if project in contested and is_older:
-            return False
-        if project in contested:
-            raise UnclearOwner(project, f"may also be that of {rivals[0].root}")
-        if is_older and not any(each.root for each in objects if each.project == project):
+        members = [each for each in objects if each.project == project]
+        is_named = any(each.root for each in members) or any(has_used(folder, members) for folder in ours)
+        if not is_named and _precede(members, ours):
             raise UnclearOwner(project, "has volumes that are older than this folder")
 
     def rank(folder: DockerFolder) -> tuple[bool, bool, float]:
@@ -109,8 +96,28 @@ def _projects(folders: Sequence[DockerFolder], objects: Collection[PlainObject])
     return used.union(*(folder.expected for folder in folders))
 
 
-def _has_created(folders: Sequence[DockerFolder], project: str, objects: Collection[PlainObject]) -> bool:
-    return any(has_used(folder, [each for each in objects if each.project == project]) for folder in folders)
+def _is_ours(
+    project: str, ours: Sequence[DockerFolder], rivals: Sequence[DockerFolder], objects: Collection[PlainObject]
+) -> bool | None:
+    """Return whose data a project has that both sides would use, or None if that is unclear.
+
+    Whoever starts a shared project creates its containers again, so those count last.
+    """
+    members = [each for each in objects if each.project == project]
+    volumes = [each for each in members if each.is_volume]
+    for is_ours, is_theirs in (
+        (any(has_used(folder, volumes) for folder in ours), any(has_used(folder, volumes) for folder in rivals)),
+        (_precede(volumes, rivals), _precede(volumes, ours)),
+        (any(has_used(folder, members) for folder in ours), any(has_used(folder, members) for folder in rivals)),
+    ):
+        if is_ours != is_theirs:
+            return is_ours
+    return None
+
+
+def _precede(objects: Collection[PlainObject], folders: Sequence[DockerFolder]) -> bool:
+    """Return whether one of the objects is a volume that is older than all these folders."""
+    return any(each.is_volume and all(each.created < folder.created for folder in folders) for each in objects)
 
 
 def _is_only_of(own: DockerFolder, kin: Sequence[DockerFolder], project: str, objects: Collection[PlainObject]) -> bool:

@@ -81,11 +81,12 @@ def _as_project(text: str) -> str:
 
 
 def _creation_time(root: Path) -> float:
-    """Return the time of a checkout's oldest entry, which a move keeps. Releases count as old as their application."""
+    """Return the time of a checkout's oldest file, which a move keeps. Releases count as old as their application."""
     times = []
     for folder in () if releases.link_in(root) else (root, root / ".git"):
         with suppress(OSError):
-            times += [entry.lstat().st_mtime for entry in folder.iterdir()]
+            files = (each for each in folder.iterdir() if each.is_file() and not each.name.startswith("appswitch-"))
+            times += [file.stat().st_mtime for file in files]
     return min(times, default=0.0) - _ROUNDING
 
 
