@@ -49,7 +49,6 @@ Files that outlive a switch:
     its label of a socket    0.10.0                      features/docker/socket_mounts.py
     its label of a doorway   0.10.0                      features/docker/gateway_routes.py
     the containers it used   0.9.0                       features/docker/usage.py
-    the objects it has kept  0.10.0                      app/store/records.py
     its Docker status        0.9.0                       app/store/docker_status.py
 
 The state of a running switch, which outlives its processes. `STATE` is the version of all of it:

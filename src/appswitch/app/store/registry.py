@@ -101,7 +101,7 @@ class CopyRegistry:
         return identity.docker_owner(record, self.site_of(folder), self._others(record), needs_prefix=needs_prefix)
 
     def use_docker(
-        self, record: CopyRecord, engine: str, kept: Sequence[str] | None, *, needs_prefix: bool = False
+        self, record: CopyRecord, engine: str, kept: Sequence[str] | None = None, *, needs_prefix: bool = False
     ) -> CopyRecord:
         """Give a registered copy its owner in Docker, and store that this engine may have its objects."""
         folder = Path(record.folder_path)
