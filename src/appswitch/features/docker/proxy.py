@@ -14,6 +14,7 @@ from appswitch.features.docker import endpoints, filters, references, replies, s
 from appswitch.features.docker.creation import Creation, field
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.engine import DockerEngine, EngineReply
+from appswitch.features.docker.events import EventSelection
 from appswitch.features.docker.exchange import JSON_HEADERS, Exchange, end_connection
 from appswitch.features.docker.gateway_routes import GatewayRoute
 from appswitch.features.docker.images.routes import ImageRequest, with_real_repository
@@ -28,6 +29,7 @@ from appswitch.features.docker.names import (
     labels_of,
     name_of,
 )
+from appswitch.features.docker.new_volumes import CreationTurns, NewVolumes
 from appswitch.features.docker.prunes import Pruning
 from appswitch.features.docker.references import ABSENT, Referent
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
@@ -47,6 +49,7 @@ class Proxy:
         self.tracker = tracker
         self.opened = opened
         self.warn = warn
+        self.creations = CreationTurns()
 
     def serve(self, sock: socket.socket, part: str) -> None:
         """Answer a client, which belongs to the part with this key or to none, and close its socket."""
@@ -121,8 +124,7 @@ class _Request:
             case ProxyAction.LIST:
                 self._list(call)
             case ProxyAction.INSPECT:
-                reply = self._engine.request(call)
-                self._exchange.reply(reply, replies.show(call.kind, reply.json(), self._names))
+                self._inspect(call)
             case ProxyAction.CREATE:
                 self._create(call)
             case ProxyAction.PRUNE:
@@ -198,6 +200,16 @@ class _Request:
     def _relay(self, target: str) -> None:
         self._exchange.relay(self._engine, target, partial(_shown_message, self._names))
 
+    def _inspect(self, call: ApiCall) -> None:
+        reply = self._engine.request(call)
+        document = reply.json()
+        if call.kind == NETWORKS and document.get("Containers") and not self._names.owner_of(document):
+            # All copies have containers on the default bridge.
+            for row in self._engine.list(CONTAINERS):
+                if not self._names.may_use(self._names.owner_of(row)):
+                    document["Containers"].pop(row["Id"], None)
+        self._exchange.reply(reply, replies.show(call.kind, document, self._names))
+
     def _list(self, call: ApiCall) -> None:
         kind, names = call.kind, self._names
         given = filters.parse(call.get("filters"))
@@ -233,6 +245,23 @@ class _Request:
     def _create(self, call: ApiCall) -> None:
         body, creation = self._exchange.read_body(), Creation(self._proxy.settings, self)
         shapes.check(body, shapes.CREATIONS[call.kind])
+        with NewVolumes(self._engine, self._proxy.creations) as new_volumes:
+            call = self._rewrite_creation(call, body, creation)
+            new_volumes.add(creation.new_volumes)
+            reply = self._engine.request(call, body)
+            document = reply.json()
+        for warning in creation.warnings:
+            self._warn(warning)
+        if call.kind == VOLUMES:
+            replies.show(VOLUMES, document, self._names)
+        elif call.kind == CONTAINERS:
+            own = [f"appswitch: {text}" for text in dict.fromkeys(self._warnings)]
+            document["Warnings"] = [*map(self._names.shown_text, document.get("Warnings") or ()), *own]
+            self._proxy.tracker.use([{"Id": document["Id"]}], "")
+        self._exchange.reply(reply, document)
+
+    def _rewrite_creation(self, call: ApiCall, body: Document, creation: Creation) -> ApiCall:
+        """Rewrite the body in place, and return the call for the engine."""
         if call.kind == CONTAINERS:
             body["Image"] = self._images.for_container(field(body, "Image") or "", self._warn)
             creation.container(body, call.get("name"), self._proxy.opened)
@@ -248,19 +277,7 @@ class _Request:
                 self._resolve(VOLUMES, name)
         if self._taken_volumes:  # the engine would use the volume that has the name
             raise DockerError(f"the volume {self._taken_volumes[0]} belongs to another copy: choose another name", 409)
-        for volume in creation.new_volumes:
-            self._engine.request(ApiCall("POST", "", (VOLUMES, "create")), volume).json()
-        reply = self._engine.request(call, body)
-        document = reply.json()
-        for warning in creation.warnings:
-            self._warn(warning)
-        if call.kind == VOLUMES:
-            replies.show(VOLUMES, document, self._names)
-        elif call.kind == CONTAINERS:
-            own = [f"appswitch: {text}" for text in dict.fromkeys(self._warnings)]
-            document["Warnings"] = [*map(self._names.shown_text, document.get("Warnings") or ()), *own]
-            self._proxy.tracker.use([{"Id": document["Id"]}], "")
-        self._exchange.reply(reply, document)
+        return call
 
     def _prune(self, call: ApiCall) -> None:
         pruning = Pruning(self._engine, self._names, call)
@@ -301,7 +318,7 @@ class _Request:
     def _events(self, call: ApiCall) -> None:
         real = filters.for_events(filters.parse(call.get("filters")), self._names)
         call = call.with_parameter("filters", filters.encode(real))
-        self._stream(call, lambda event: replies.show_event(event, self._names))
+        self._stream(call, EventSelection(self._engine, self._names).show)
 
     def _wait(self, call: ApiCall, start: RecentStart) -> None:
         """Wait for a container that removes itself. If it has done so during our delay, its event has the exit code."""

@@ -1,5 +1,6 @@
 """Rewrites the engine's descriptions of objects in place, so that they have the client's names and ports. No I/O."""
 
+import posixpath
 from collections.abc import Callable
 
 from appswitch.features.docker import ports, socket_mounts, subnets
@@ -113,6 +114,7 @@ def _show_container(container: Document, names: Names) -> None:
             _change(mount, "Source", names.shown)
         if labels := (mount.get("VolumeOptions") or {}).get("Labels"):
             mount["VolumeOptions"]["Labels"] = names.shown_labels(labels)
+    _hide_added_mounts(container)
     for mount in container.get("Mounts") or ():
         _change(mount, "Name", names.shown)
     settings = container.get("NetworkSettings") or {}
@@ -124,6 +126,16 @@ def _show_container(container: Document, names: Names) -> None:
                 if listed := list(dict.fromkeys(map(names.shown, endpoint.get(key) or ()))):
                     added = {f"{name}.{network}" for name in listed}
                     endpoint[key] = [name for name in listed if name not in added]
+
+
+def _hide_added_mounts(container: Document) -> None:
+    """Leave out the mounts by which the container's anonymous volumes have got the copy's label."""
+    host, volumes = container.get("HostConfig") or {}, (container.get("Config") or {}).get("Volumes") or ()
+    added = [{"Type": "volume", "Target": posixpath.normpath(target)} for target in volumes]
+    for mount in list(host.get("Mounts") or ()):
+        has_options = any((mount.get("VolumeOptions") or {}).values())
+        if not has_options and {key: mount[key] for key in mount.keys() - {"VolumeOptions"}} in added:
+            host["Mounts"].remove(mount)
 
 
 def _show_ports(container: Document) -> None:
