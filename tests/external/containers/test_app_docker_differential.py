@@ -34,10 +34,12 @@ FOUND = [
     "docker ps -f volume=/data --format {{.Names}}; docker ps -af volume=/data --format {{.Names}}",
     "docker network create bridge",
     "docker rename web w",
+    f"docker create --volumes-from missing {BOX}",
+    "t=$(date +%s.%N); docker volume create; docker events --since $t --until $(date +%s.%N) --format {{.Type}}",
     f"docker create --name web -v spare:/data {BOX}; docker volume ls -qf name=spare",
     f"docker create --name web.2 --label keep --stop-signal KILL {BOX}; docker start store",
     "docker inspect bridge store",
-    f"docker create --name job {BOX}; docker container prune -f --filter 'label!=keep' --filter until=0s",
+    f"docker create --name job {BOX}; docker container prune -f --filter 'label!=keep' --filter until=-1h",
 ]
 #: The number of commands that one shell runs, so that it ends within the tests' deadline.
 BATCH = 30

@@ -1,15 +1,18 @@
 """The proxy's answers, with an engine that is a function. It stands in for Docker 29 and Podman, and for failures."""
 
 import http.client
+import inspect
 import json
+import re
 import socket
 import threading
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingUnixStreamServer
+from types import SimpleNamespace
 
 import pytest
 
-from appswitch.features.docker import endpoints, exchange, filters, names, shapes
+from appswitch.features.docker import creation, endpoints, exchange, filters, names, shapes
 from appswitch.features.docker.creation import Creation
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.names import CONTAINERS, NETWORKS, OWNER_LABEL, PROJECT_LABEL, VOLUMES, Names
@@ -19,6 +22,7 @@ from appswitch.features.docker.settings import DockerError, DockerSettings
 FIX, MAIN = Names(names.separate_owner("fix", "0123456789ab")), Names(names.main_owner("0" * 12))
 MISSING = 404, {"message": "page not found"}
 DEADLINE = 30
+TRACKER = SimpleNamespace(release_networks=lambda: None)
 
 
 class Copy:
@@ -40,7 +44,7 @@ class Copy:
 
         def serve():
             try:
-                Proxy(self.settings, None, (), lambda part, text: None).serve(far, "")
+                Proxy(self.settings, TRACKER, (), lambda part, text: None).serve(far, "")
             except Exception as error:
                 self.failures.append(error)
 
@@ -242,8 +246,8 @@ def test_a_prune_of_single_objects_is_streamed_too(copy):
         (NETWORKS, {"until": ["1970-01-02Z"]}, {"Created": "1970-01-01T23:59:59.123456789Z"}, True),
         (NETWORKS, {"until": ["1970-01-02T01:00+02:00"]}, {"Created": "1970-01-01T23:59:59Z"}, False),
         (CONTAINERS, {"until": ["1h1.5m"]}, {"Created": 100_000 - 3691}, True),
-        (CONTAINERS, {"until": ["1h1.5m"]}, {"Created": 100_000 - 3689}, False),
-        (CONTAINERS, {"until": ["500ms"]}, {"Created": 100_000 - 1}, True),
+        (CONTAINERS, {"until": ["1h1.5m"]}, {"Created": 100_000 - 3690}, False),
+        (CONTAINERS, {"until": ["500ms"]}, {"Created": 100_000 - 2}, True),
         (CONTAINERS, {"until": ["50.5"]}, {"Created": 51}, False),
         (CONTAINERS, {"label": ["a=1"]}, {"Labels": {"a": "2"}}, False),
         (CONTAINERS, {"label!": ["a", "b="]}, {"Labels": {"a": "1"}}, True),
@@ -268,6 +272,13 @@ def test_a_field_of_the_wrong_type_is_named_and_our_own_mistake_is_ours(copy, mo
     status, error = copy.request("POST", "/volumes/create", {"Labels": {OWNER_LABEL: ""}})
     assert (status, "failed unexpectedly" in error["message"]) == (500, True)
     assert list(map(type, copy.failures)) == [KeyError]
+
+
+def test_each_field_that_is_rewritten_has_a_shape():
+    read = re.findall(r'(?:field|_table)\([^"\n]*"(\w+)"\)', inspect.getsource(creation))
+    known = repr([shapes.CREATIONS, shapes.CONNECTION])
+    assert len(read) > 30
+    assert [key for key in read if repr(key) not in known] == []
 
 
 def spoiled(shape, wrong):

@@ -31,6 +31,9 @@ class EngineLookups(Protocol):
     def find(self, kind: str, reference: str) -> Document | None:
         """Inspect the object that a client means by a name or an ID, if the copy may use it."""
 
+    def spelling(self, kind: str, reference: str) -> str:
+        """Return the engine's form of a reference. It leads to no object that the copy may not use."""
+
     def image(self, reference: str) -> Document | None: ...
 
     def real_path(self, path: str) -> str: ...
@@ -117,9 +120,9 @@ class Creation:
         body["Labels"] = self._names.real_labels(field(body, "Labels")) | own
 
     def _container(self, reference: str) -> Document:
-        if (found := self._lookups.find(CONTAINERS, reference)) is None:
-            raise DockerError(f"No such container: {reference}", 404)
-        return found
+        """Inspect a container. The engine answers for a missing one, as clients take our 404 for a missing image."""
+        found = self._lookups.find(CONTAINERS, reference)
+        return found or {"Id": self._lookups.spelling(CONTAINERS, reference), "Mounts": []}
 
     # networks ---------------------------------------------------------------------------------------
 

@@ -118,11 +118,17 @@ def prune_selection(
     def selects(row: Document) -> bool:
         if (kind == VOLUMES and row.get("Options")) or row.get("ConfigOnly") or row.get("Ingress"):
             return False
-        if until is not None and _moment(str(row.get("Created") or row["CreatedAt"]), now) > until:
+        if until is not None and _latest_creation(row) > until:
             return False
         return _has_labels(row, wanted) and not (spared and _has_labels(row, spared))
 
     return selects
+
+
+def _latest_creation(row: Document) -> float:
+    """Return the latest time at which an object may have been created. A container's listing has whole seconds."""
+    created = row.get("Created") or row["CreatedAt"]
+    return created + 1 if isinstance(created, int) else datetime.fromisoformat(created).timestamp()
 
 
 def _has_labels(row: Document, selectors: Sequence[str]) -> bool:
@@ -136,7 +142,7 @@ def _moment(text: str, now: float) -> float:
     """Return the seconds since the epoch for a duration before now, a date, or such seconds. Raises DockerError."""
     if re.fullmatch(rf"[-+]?(?:{_DURATION_PART})+", text):
         seconds = sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_DURATION_PART, text))
-        return now + seconds if text.startswith("-") else now - seconds
+        return int(now + seconds if text.startswith("-") else now - seconds)
     try:
         if "-" not in text:
             return float(text)

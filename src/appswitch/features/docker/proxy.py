@@ -155,6 +155,9 @@ class _Request:
         """Inspect the object that a client means by a name or an ID, if the copy may use it."""
         return self._resolve(kind, reference).found
 
+    def spelling(self, kind: str, reference: str) -> str:
+        return self._resolve(kind, reference).spelling
+
     def _resolve(self, kind: str, reference: str) -> Referent:
         referent = references.resolve(self._engine, self._names, kind, reference)
         if kind == VOLUMES and referent.is_taken:
@@ -310,7 +313,7 @@ class _Request:
         self._exchange.reply(reply)
 
     def _commit(self, call: ApiCall) -> None:
-        call = call.with_parameter("container", self._resolve(CONTAINERS, call.get("container")).spelling)
+        call = call.with_parameter("container", self.spelling(CONTAINERS, call.get("container")))
         change = "LABEL " + " ".join(f'{label}=""' for label in OWN_LABELS)
         call = with_real_repository(call, ImageTags(self._names.owner))
         self._relay(call._replace(query=(*call.query, ("changes", change))).target)

@@ -23,53 +23,47 @@ class ListOf(NamedTuple):
 type Shape = type[str | bool] | dict[str, Shape] | MapOf | ListOf
 
 _TEXTS, _TEXT_MAP, _SET = ListOf(str), MapOf(str), MapOf({})
-_ADDRESSES: Shape = {"IPv4Address": str, "IPv6Address": str, "LinkLocalIPs": _TEXTS}
-_ENDPOINT: Shape = {"Aliases": _TEXTS, "Links": _TEXTS, "IPAMConfig": _ADDRESSES, "NetworkID": str}
+_ADDRESSES: Shape = {"IPv4Address": str, "IPv6Address": str}
+_ENDPOINT: Shape = {"Aliases": _TEXTS, "Links": _TEXTS, "IPAMConfig": _ADDRESSES}
 _MOUNT: Shape = {
     "Type": str,
     "Source": str,
     "Target": str,
     "ReadOnly": bool,
-    "VolumeOptions": {"Labels": _TEXT_MAP, "DriverConfig": {"Name": str, "Options": _TEXT_MAP}},
+    "VolumeOptions": {"Labels": _TEXT_MAP, "DriverConfig": {"Options": _TEXT_MAP}},
 }
 _HOST_CONFIG: Shape = {
     "Binds": _TEXTS,
     "CapAdd": _TEXTS,
     "CapDrop": _TEXTS,
+    "CapAdd": _TEXTS,
+    "CapDrop": _TEXTS,
     "ExtraHosts": _TEXTS,
-    "GroupAdd": _TEXTS,
     "IpcMode": str,
     "Links": _TEXTS,
     "Mounts": ListOf(_MOUNT),
     "NetworkMode": str,
     "PidMode": str,
     "PortBindings": MapOf(ListOf({"HostIp": str, "HostPort": str})),
+    "Privileged": bool,
     "PublishAllPorts": bool,
     "RestartPolicy": {"Name": str},
     "Tmpfs": _TEXT_MAP,
     "VolumeDriver": str,
     "VolumesFrom": _TEXTS,
 }
-_POOL: Shape = {"Subnet": str, "IPRange": str, "Gateway": str, "AuxiliaryAddresses": _TEXT_MAP}
 CREATIONS: dict[str, Shape] = {
     CONTAINERS: {
         "ExposedPorts": _SET,
         "HostConfig": _HOST_CONFIG,
-        "Hostname": str,
         "Image": str,
         "Labels": _TEXT_MAP,
         "NetworkingConfig": {"EndpointsConfig": MapOf(_ENDPOINT)},
         "User": str,
         "Volumes": _SET,
     },
-    VOLUMES: {"Name": str, "Labels": _TEXT_MAP, "Driver": str, "DriverOpts": _TEXT_MAP},
-    NETWORKS: {
-        "Name": str,
-        "Labels": _TEXT_MAP,
-        "Driver": str,
-        "Options": _TEXT_MAP,
-        "IPAM": {"Driver": str, "Config": ListOf(_POOL)},
-    },
+    VOLUMES: {"Name": str, "Labels": _TEXT_MAP, "DriverOpts": _TEXT_MAP},
+    NETWORKS: {"Name": str, "Labels": _TEXT_MAP, "Driver": str, "IPAM": {"Config": ListOf({"Subnet": str})}},
 }
 CONNECTION: Shape = {"Container": str, "EndpointConfig": _ENDPOINT}
 
