@@ -17,8 +17,7 @@ def environment(settings: DockerSettings, shell: Mapping[str, str], variables: M
     env = {**shell, **variables}
     if not names.is_main(settings.owner) or variables.keys().isdisjoint(shell_variables.CHOOSING):
         env = settings.environment(env)
-    locks = [(folder, settings.lock_folder) for folder in compose_locks(env)]
-    return env | covers.encode([*socket_covers(settings), *locks])
+    return env | covers.encode([*socket_covers(settings), *lock_covers(settings, env)])
 
 
 def socket_covers(settings: DockerSettings) -> Covers:
@@ -27,11 +26,17 @@ def socket_covers(settings: DockerSettings) -> Covers:
     return [(target, settings.socket) for target in dict.fromkeys(targets) if target]
 
 
-def compose_locks(env: Mapping[str, str]) -> list[str]:
-    """Return the folder in which Compose locks a project, if these variables name one."""
-    if runtime_dir := env.get("XDG_RUNTIME_DIR"):
-        return [f"{runtime_dir}/docker-compose"]
-    return [f"{env['HOME']}/.docker/docker-compose"] if env.get("HOME") else []
+def lock_covers(settings: DockerSettings, env: Mapping[str, str]) -> Covers:
+    """Return the mounts that give a separate copy its own locks of `docker compose watch`, starting with a folder.
+
+    Some releases of Compose put a lock directly into the runtime directory, where only that file can be covered.
+    """
+    if names.is_main(settings.owner) or not settings.is_expected:
+        return []
+    if not (runtime_dir := env.get("XDG_RUNTIME_DIR")):
+        return [(f"{env['HOME']}/.docker/docker-compose", settings.lock_folder)] if env.get("HOME") else []
+    files = [(f"{runtime_dir}/{name}.pid", f"{settings.lock_folder}/{name}.pid") for name in settings.projects]
+    return [(f"{runtime_dir}/docker-compose", settings.lock_folder), *files]
 
 
 def other_ports(settings: DockerSettings) -> str:

@@ -161,11 +161,13 @@ def test_a_worktree_is_not_sent_to_the_main_folders_database(desk):
 
 @pytest.mark.extended
 def test_the_socket_lasts_as_long_as_a_command_and_has_its_own_locks(desk):
-    main = desk.project({"Procfile": "release: true\n"})
+    main = desk.project(NAMED | {"app.toml": '[step]\nonce = "true"\n'})
     fix = main.worktree()
-    lock = '"$XDG_RUNTIME_DIR/docker-compose/shop.pid"'
-    main.sh(f"mkdir -p $(dirname {lock}); touch {lock}")
-    assert "free\nserved" in fix.inside(f"sleep 2; test -e {lock} || echo free; docker ps >/dev/null; echo served")
+    locks = "$XDG_RUNTIME_DIR/docker-compose/shop.pid $XDG_RUNTIME_DIR/shop.pid"
+    main.sh(f"mkdir -p $XDG_RUNTIME_DIR/docker-compose; echo main | tee {locks}")
+    script = f"sleep 2; echo [$(cat {locks} 2>/dev/null)]; docker ps >/dev/null; echo served"
+    assert "[]\nserved" in fix.inside(script)
+    assert "[main main]" in main.inside(script)
 
 
 @pytest.mark.extended

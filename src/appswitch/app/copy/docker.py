@@ -66,7 +66,8 @@ def added(copy: Copy, plan: Plan, placement: CopyPlacement, *, distributed: bool
             settings, notice = docker_owners.settle(copy.copies.registry, settings)
             if notice:
                 print_stderr(notice)
-    return docker_plan.added(plan, settings._replace(is_expected=is_expected))
+    projects = sorted(docker_folders.projects(Path(settings.root), record.subfolder)) if is_expected else []
+    return docker_plan.added(plan, settings._replace(is_expected=is_expected, projects=tuple(projects)))
 
 
 def of_running(copy: Copy, plan: Plan, state: StateDir | None, *, is_strict: bool = False) -> Plan:

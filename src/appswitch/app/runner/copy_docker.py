@@ -138,9 +138,7 @@ class CopyDocker:
         except OSError as error:  # the programs then reach no engine
             self._warn(f"Docker fails in this copy, because {self.settings.socket} cannot be made ({error.strerror})")
             return
-        for folder in (self.settings.lock_folder, *docker_programs.compose_locks(shell)):
-            with suppress(OSError):  # it exists, or Compose would not find its parent either
-                os.mkdir(folder, 0o700)
+        docker_covers.create_locks(docker_programs.lock_covers(self.settings, shell))
         self._loop.on_readable(self._listener.fileno(), self._on_client)
         if not self.settings.refusal:
             self._patient_until = time.monotonic() + _ENGINE_PATIENCE

@@ -1,12 +1,13 @@
-"""Mounts a copy's socket over the engine's again in its running programs, after the engine has made a new socket.
+"""Prepares and renews the mounts that `appswitch run` makes for a copy's Docker (`docker_programs.py`).
 
-`appswitch run` makes the first mounts (`launch/covers.py`). The kernel removes them when the engine deletes its socket.
+The kernel removes the mount over the engine's socket when the engine deletes that.
 """
 
 import os
 from collections.abc import Collection
 from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 from appswitch.launch import covers
 from appswitch.launch.covers import Covers
@@ -15,6 +16,17 @@ from appswitch.linux.process import child, program_processes
 
 #: Seconds for the work in one namespace.
 _TIMEOUT = 10.0
+
+
+def create_locks(locks: Covers) -> None:
+    """Create the paths of `docker_programs.lock_covers`. Compose takes an empty file for no lock."""
+    for index, pair in enumerate(locks):
+        for path in map(Path, pair):
+            with suppress(OSError):  # Compose could not create it either
+                if index == 0:
+                    path.mkdir(0o700, parents=True, exist_ok=True)
+                else:
+                    path.touch()
 
 
 def renew(namespaces: Collection[int], wanted: Covers) -> None:

@@ -30,10 +30,14 @@ def compose_files(folder: Path) -> list[Path]:
         return []
 
 
+def projects(root: Path, subfolder: str) -> set[str]:
+    """Return the names that Compose gives the projects of a checkout, whose application is in `subfolder`."""
+    return {_project_of(file) for file in {*compose_files(root), *compose_files(root / subfolder)}}
+
+
 def describe(root: Path, subfolder: str, owners: Collection[str]) -> DockerFolder:
     """Describe the checkout at `root`, whose application is in `subfolder`."""
-    files = {*compose_files(root), *compose_files(root / subfolder)}
-    expected = {_project_of(file) for file in files} or {_as_project(root.name)}
+    expected = projects(root, subfolder) or {_as_project(root.name)}
     clone = str(git_layout.repository(root))
     return DockerFolder(str(root), clone, expected, _creation_time(root), _as_project(root.name), owners)
 

@@ -31,17 +31,8 @@ class Settlement(NamedTuple):
 
 def presumed(registry: CopyRegistry, record: CopyRecord, socket: str, engine: str) -> DockerSettings:
     """Return a copy's settings as far as they are known without asking the engine. Nothing is stored."""
-    owner = registry.docker_owner(record)
-    others = (each for each in registry.records if each.path != record.path)
-    return DockerSettings(
-        socket,
-        engine,
-        owner,
-        str(_root_of(Path(record.folder_path))),
-        kept=record.docker_kept or (),
-        kept_by_others=tuple(label for each in others for label in each.docker_kept or ()),
-        record=str(record.path),
-    )
+    root = _root_of(Path(record.folder_path))
+    return _with_names(DockerSettings(socket, engine, "", str(root), record=str(record.path)), registry, record)
 
 
 def settle(registry: CopyRegistry, settings: DockerSettings) -> Settlement:
@@ -49,7 +40,7 @@ def settle(registry: CopyRegistry, settings: DockerSettings) -> Settlement:
     record = registry.at(Path(settings.record))
     if record.docker_kept is not None:
         record = registry.use_docker(record, settings.engine, record.docker_kept)
-        return Settlement(presumed(registry, record, settings.socket, settings.engine))
+        return Settlement(_with_names(settings, registry, record))
     contexts.check_engine(settings.engine)
     engine = DockerEngine(settings.engine, contexts.TIMEOUT)
     rows = {kind: engine.list(kind) for kind in (CONTAINERS, VOLUMES)}
@@ -68,9 +59,18 @@ def settle(registry: CopyRegistry, settings: DockerSettings) -> Settlement:
         elif not docker_claims.has_used(own, objects):
             kept = None
     record = registry.use_docker(record, settings.engine, kept, needs_prefix=has_prefix)
-    settled = presumed(registry, record, settings.socket, settings.engine)
+    settled = _with_names(settings, registry, record)
     is_told = has_prefix and (is_new or settled.owner != settings.owner)
     return Settlement(settled, _notice(record) if is_told else "")
+
+
+def _with_names(settings: DockerSettings, registry: CopyRegistry, record: CopyRecord) -> DockerSettings:
+    others = (each for each in registry.records if each.path != record.path)
+    return settings._replace(
+        owner=registry.docker_owner(record),
+        kept=record.docker_kept or (),
+        kept_by_others=tuple(label for each in others for label in each.docker_kept or ()),
+    )
 
 
 def _notice(record: CopyRecord) -> str:

@@ -38,6 +38,7 @@ class DockerSettings(NamedTuple):
     record: str = ""  # the path of the copy's record
     refusal: str = ""  # if this is set, the socket answers each request with it
     is_expected: bool = False  # the project is known to use Docker
+    projects: Sequence[str] = ()  # the Compose projects that its files name
     other_ports: Sequence[int] = ()  # the machine's ports that containers outside the copy have published
 
     @classmethod
