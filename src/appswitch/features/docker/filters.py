@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from datetime import datetime
 
 from appswitch.features.docker import ports
+from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.names import CONTAINERS, OWNER_LABEL, PROJECT_LABEL, VOLUMES, Names, labels_of
 from appswitch.features.docker.settings import DockerError, Document
 
@@ -48,11 +49,18 @@ def with_real_project(filters: Filters, names: Names) -> Filters:
     return filters | {key: list(map(real, filters[key])) for key in (_LABEL, _NOT_LABEL) if key in filters}
 
 
+def with_private_tags(filters: Filters, key: str, names: Names) -> Filters:
+    """Return filters in which the one that names images also matches the copy's private tags."""
+    if key not in filters:
+        return filters
+    return filters | {key: [*filters[key], *map(ImageTags(names.owner).real, filters[key])]}
+
+
 def for_events(filters: Filters, names: Names) -> Filters:
     """Return filters that also match the real names. An event must match only one of a key's values."""
     named = [key for key in ("container", "volume", "network") if key in filters]
     real = {key: [form for name in filters[key] for form in (name, *names.real_forms(name))] for key in named}
-    return with_real_project(filters, names) | real
+    return with_private_tags(with_real_project(filters, names), "image", names) | real
 
 
 def matches_name(patterns: Sequence[str], kind: str, shown: str) -> bool:

@@ -219,7 +219,7 @@ class _Request:
         is_selected = filters.has_project(given) or (kind == NETWORKS and "name" in given)
         patterns = given.pop("name", []) if names.is_separate else []
         by_port = filters.take_ports(given) if kind == CONTAINERS else {}
-        real = filters.with_real_project(given, names)
+        real = filters.with_private_tags(filters.with_real_project(given, names), "ancestor", names)
         for key in real.keys() & _FILTERED_KINDS if kind == CONTAINERS else ():
             real[key] = [self._filtered_name(_FILTERED_KINDS[key], each) for each in real[key]]
         limit = int(text) if (text := call.get("limit")).isascii() and text.isdigit() and text[9:] == "" else 0
@@ -266,7 +266,7 @@ class _Request:
     def _rewrite_creation(self, call: ApiCall, body: Document, creation: Creation) -> ApiCall:
         """Rewrite the body in place, and return the call for the engine."""
         if call.kind == CONTAINERS:
-            body["Image"] = self._images.for_container(field(body, "Image") or "", self._warn)
+            self._images.for_container(body, self._warn)
             creation.container(body, call.get("name"), self._proxy.opened)
             call = self._with_new_name(call)
         else:

@@ -17,7 +17,7 @@ from appswitch.features.docker.references import ABSENT
 from appswitch.features.docker.settings import DockerError, Document
 
 #: Since version 1.56 of the API, a client may ask for a message for each removed object. The last has the report.
-_STREAM_TYPE, _REPORT, _ERROR = b"application/jsonl", "aux", "errorDetail"
+STREAM_TYPE, _REPORT, _ERROR = b"application/jsonl", "aux", "errorDetail"
 #: Since this version of the API, a prune spares named volumes unless it has the filter `all`.
 _SPARES_NAMED_VOLUMES = (1, 42)
 #: The filters of a listing that leave what nothing uses.
@@ -41,7 +41,7 @@ class Pruning:
 
     @property
     def is_streamed(self) -> bool:
-        return self._header(b"content-type").startswith(_STREAM_TYPE)
+        return self._header(b"content-type").startswith(STREAM_TYPE)
 
     @property
     def report(self) -> Document:

@@ -20,6 +20,8 @@ _SERVICES = (
     "opentelemetry.proto.collector.trace.v1.TraceService",
     "grpc.health.v1.Health",
 )
+#: The version of the API since which the engine's BuildKit applies a source policy to FROM: that of Docker 25.
+_HAS_SOURCE_POLICIES = (1, 44)
 #: The part of HTTP/2's first bytes that looks like the head of a request of HTTP/1.
 _PREFACE_HEAD = b"PRI * HTTP/2.0\r\n\r\n"
 _UPGRADE = [(b"Connection", b"Upgrade"), (b"Upgrade", b"h2c")]
@@ -61,9 +63,12 @@ def changes_for(catalog: ImageCatalog, path: str) -> CallChanges:
     tags = catalog.tags
     if tags.is_separate and path == "/moby.buildkit.v1.Control/Solve":
         return CallChanges(
-            request=lambda data: solving.real_request(data, tags, catalog.own_tags()),
+            request=lambda data: solving.real_request(data, catalog.bases()),
             response=partial(solving.shown_response, tags=tags),
         )
     if tags.is_separate and path == "/moby.buildkit.v1.Control/Status":
+        version = catalog.engine.ask("GET", "version")["ApiVersion"]
+        if tuple(map(int, version.split("."))) < _HAS_SOURCE_POLICIES:
+            return CallChanges(response=partial(solving.checked_status, bases=catalog.bases()))
         return CallChanges(response=partial(solving.shown_status, tags=tags))
     return CallChanges()

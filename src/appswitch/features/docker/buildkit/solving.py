@@ -1,9 +1,10 @@
 """Rewrites the messages of a separate copy's build, which BuildKit calls a solve. The functions raise DockerError."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 from appswitch.features.docker.buildkit import messages
+from appswitch.features.docker.images.bases import BaseImages, hidden_advice
 from appswitch.features.docker.images.tags import ImageTags, qualified
 from appswitch.features.docker.settings import DockerError
 
@@ -30,9 +31,9 @@ def real_export(exporter: str, attributes: Mapping[str, str], tags: ImageTags) -
     return {**attributes, "name": ",".join(tags.real(name.strip()) for name in attributes["name"].split(","))}
 
 
-def real_request(data: bytes, tags: ImageTags, own: Collection[str]) -> bytes:
-    """Rewrite a SolveRequest. `own` has the shown names of the copy's private tags, from which it may start."""
-    request = messages.parse("SolveRequest", data)
+def real_request(data: bytes, bases: BaseImages) -> bytes:
+    """Rewrite a SolveRequest, so that its results get private tags, and it starts from those."""
+    request, tags = messages.parse("SolveRequest", data), bases.tags
     if "network.host" in request.entitlements:
         raise DockerError(HOST_NETWORK)
     exports = [(each.type, each.attributes) for each in request.exporters]
@@ -40,12 +41,13 @@ def real_request(data: bytes, tags: ImageTags, own: Collection[str]) -> bytes:
         real = real_export(exporter, _as_dict(pairs), tags)
         for pair in pairs:
             pair.value = real[pair.key]
-    if own and _as_dict(request.frontend_attributes).get("image-resolve-mode") != "pull":
+    if not bases.is_empty and _as_dict(request.frontend_attributes).get("image-resolve-mode") != "pull":
         request.source_policy.version = request.source_policy.version or 1
-        for name in sorted(own):
+        for name in sorted([*bases.own, *bases.hidden]):
             rule = request.source_policy.rules.add(action=_CONVERT)
             rule.selector.identifier = _IMAGE_SOURCE + qualified(name)
-            rule.update.identifier = _IMAGE_SOURCE + tags.real(name)
+            # BuildKit has no message for a rule, but quotes a name that is malformed.
+            rule.update.identifier = _IMAGE_SOURCE + (tags.real(name) if name in bases.own else hidden_advice(name))
     return bytes(request.SerializeToString())
 
 
@@ -69,6 +71,13 @@ def shown_status(data: bytes, tags: ImageTags) -> bytes:
     for task in status.statuses:
         task.id, task.name = tags.shown(task.id), tags.shown(task.name)
     return bytes(status.SerializeToString())
+
+
+def checked_status(data: bytes, bases: BaseImages) -> bytes:
+    """Like `shown_status`, for an engine that ignores source policies. The build fails if it takes a wrong image."""
+    for step in steps_of(data):
+        bases.check_step(step)
+    return shown_status(data, bases.tags)
 
 
 def steps_of(data: bytes) -> list[str]:

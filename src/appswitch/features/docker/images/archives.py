@@ -27,7 +27,7 @@ def rewrite(chunks: Iterable[bytes], changes: FileChanges) -> Iterator[bytes]:
         with tarfile.open(fileobj=source, mode="r|*", bufsize=BUFFER_SIZE, stream=True) as archive:
             while member := archive.next():
                 yield from _member(archive, member, by_path.get(_absolute(member.name)))
-    except tarfile.TarError as error:
+    except (tarfile.TarError, EOFError) as error:
         raise DockerError(f"the archive cannot be read ({error}): give a complete tar file") from None
     while source.read(BUFFER_SIZE):  # the sender must be able to finish
         pass

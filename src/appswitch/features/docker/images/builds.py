@@ -2,14 +2,13 @@
 
 import base64
 import json
-import re
 from collections.abc import Callable, Collection, Iterator
-from functools import partial
 from typing import Any
 
 from appswitch.features.docker.endpoints import ApiCall
 from appswitch.features.docker.exchange import Exchange
 from appswitch.features.docker.images import archives, dockerfile, transfer
+from appswitch.features.docker.images.bases import BaseImages
 from appswitch.features.docker.images.catalog import ImageCatalog
 from appswitch.features.docker.images.tags import ImageTags, with_tag
 from appswitch.features.docker.names import BUILT_IN_NETWORKS, CONTAINERS, NETWORKS, name_of
@@ -20,22 +19,81 @@ lazy from appswitch.features.docker.buildkit import solving
 Find = Callable[[str, str], Document | None]
 _OF_CONTAINER = "container:"
 _TRACE = "moby.buildkit.trace"
-#: How each builder reports that it turns to an image.
-_USED_IMAGE = re.compile(r"(?:load metadata for|^Step \d+/\d+ : (?i:FROM)(?: --\S+)*) (\S+)")
+#: The value of the parameter `version` that selects BuildKit.
+_BUILDKIT = "2"
 
 
-def build(exchange: Exchange, catalog: ImageCatalog, call: ApiCall, find: Find) -> None:
-    """Answer the request. Raises DockerError."""
-    tags, own = catalog.tags, catalog.own_tags()
-    call = real_call(call, tags, own).with_parameter("networkmode", _real_network(call.get("networkmode"), find))
-    bases = set() if transfer.is_true(call.get("pull")) else own
-    has_dockerfile = call.get("version") != "2" and not call.get("remote")
-    body = exchange.body()
-    if bases and has_dockerfile:
-        body = archives.rewrite(body, _dockerfile_changes(call, tags, bases))
-    with transfer.forward(exchange, catalog.engine, call, body) as stream:
-        progress = _shown_progress(transfer.lines(stream), tags, () if has_dockerfile else bases)
-        exchange.stream_bytes(stream.headers, map(str.encode, progress), stream.sock)
+class ImageBuild:
+    """One build of a client. The methods raise DockerError.
+
+    The classic builder gets a Dockerfile that names the private tags. Other Dockerfiles, such as those that BuildKit
+    fetches from the client, cannot be changed. So such a build is *watched*: it fails if it turns to a shared image in
+    place of a private one, and its result gets its tags only when the build has ended without that.
+    """
+
+    def __init__(self, exchange: Exchange, catalog: ImageCatalog, call: ApiCall) -> None:
+        self._exchange = exchange
+        self._catalog = catalog
+        self._call = call
+        self._bases = BaseImages(catalog.tags) if transfer.is_true(call.get("pull")) else catalog.bases()
+        self._has_changed_dockerfile = False
+
+    def run(self, find: Find) -> None:
+        call = real_call(self._call, self._catalog.tags, self._bases.own)
+        call = call.with_parameter("networkmode", _real_network(call.get("networkmode"), find))
+        body = self._exchange.body()
+        is_watched = not self._bases.is_empty and (call.get("version") == _BUILDKIT or bool(call.get("remote")))
+        if is_watched:  # a quiet build would not report its steps
+            call = call.with_parameter("t", "").with_parameter("q", "")
+        elif not self._bases.is_empty:
+            body = archives.rewrite(body, self._dockerfile_changes())
+        with transfer.forward(self._exchange, self._catalog.engine, call, body) as reply:
+            lines = map(self._shown, transfer.lines(reply))
+            progress = _ending_with_error(self._tagging(lines) if is_watched else lines)
+            self._exchange.stream_bytes(reply.headers, map(str.encode, progress), reply.sock)
+
+    def _dockerfile_changes(self) -> archives.FileChanges:
+        given = _parsed(self._call, "buildargs", dict)
+        arguments = {key: str(value) for key, value in given.items() if value is not None}
+
+        def change(content: bytes) -> bytes:
+            self._has_changed_dockerfile = True
+            return dockerfile.with_images(content, arguments, self._bases.real)
+
+        path = self._call.get("dockerfile") or "Dockerfile"
+        return dict.fromkeys([path, path.lower()] if path == "Dockerfile" else [path], change)
+
+    def _shown(self, line: str) -> str:
+        """Check a line of the progress, and return it with the client's names."""
+        message = transfer.message_of(line)
+        steps = [message.get("stream", "")]
+        if message.get("id") == _TRACE and message.get("aux"):
+            status = base64.b64decode(message["aux"])
+            steps = solving.steps_of(status)
+            shown = base64.b64encode(solving.shown_status(status, self._catalog.tags)).decode()
+            line = transfer.line_of(message | {"aux": shown})
+        for step in () if self._has_changed_dockerfile else steps:
+            self._bases.check_step(step)
+        return self._catalog.tags.shown(line)
+
+    def _tagging(self, lines: Iterator[str]) -> Iterator[str]:
+        """Yield the progress of a watched build, and tag its result."""
+        is_quiet, image_id = transfer.is_true(self._call.get("q")), ""
+        for line in lines:
+            match transfer.message_of(line):
+                case {"errorDetail": _}:
+                    yield line
+                    return
+                case {"aux": {"ID": str(built)}}:
+                    image_id = built
+            if not is_quiet:
+                yield line
+        for name in [value for key, value in self._call.query if key == "t" and value and image_id]:
+            self._catalog.add_tag(image_id, name)
+            if not is_quiet and self._call.get("version") != _BUILDKIT:
+                yield transfer.line_of({"stream": f"Successfully tagged {with_tag(name)}\n"})
+        if is_quiet:
+            yield transfer.line_of({"stream": f"{image_id}\n"})
 
 
 def real_call(call: ApiCall, tags: ImageTags, own: Collection[str]) -> ApiCall:
@@ -77,38 +135,9 @@ def _real_network(mode: str, find: Find) -> str:
     return mode
 
 
-def _dockerfile_changes(call: ApiCall, tags: ImageTags, own: Collection[str]) -> archives.FileChanges:
-    def replace(name: str) -> str | None:
-        return tags.real(name) if with_tag(name) in own else None
-
-    arguments = {key: str(value) for key, value in _parsed(call, "buildargs", dict).items() if value is not None}
-    change = partial(dockerfile.with_images, arguments=arguments, replace=replace)
-    path = call.get("dockerfile") or "Dockerfile"
-    return dict.fromkeys([path, path.lower()] if path == "Dockerfile" else [path], change)
-
-
-def _shown_progress(lines: Iterator[str], tags: ImageTags, unreachable: Collection[str]) -> Iterator[str]:
-    """Yield the lines with the client's names. End the build if it needs a private tag that is `unreachable`."""
-    for line in lines:
-        steps = []
-        if line.startswith("{") and (unreachable or _TRACE in line):
-            message = json.loads(line)
-            steps = [message.get("stream", "")]
-            if message.get("id") == _TRACE and message.get("aux"):
-                status = base64.b64decode(message["aux"])
-                steps = solving.steps_of(status)
-                message["aux"] = base64.b64encode(solving.shown_status(status, tags)).decode()
-                line = json.dumps(message) + "\r\n"
-        for name in (with_tag(name) for step in steps for name in _USED_IMAGE.findall(step)):
-            if name in unreachable:
-                yield _refusal(name)
-                return
-        yield tags.shown(line)
-
-
-def _refusal(name: str) -> str:
-    text = (
-        f"this build cannot start from this copy's image {name}, because AppSwitch does not get its Dockerfile: build "
-        "from a local folder, with Buildx or with DOCKER_BUILDKIT=0"
-    )
-    return json.dumps({"errorDetail": {"message": text}, "error": text}) + "\r\n"
+def _ending_with_error(lines: Iterator[str]) -> Iterator[str]:
+    """Yield the lines, and report a DockerError as the engine reports a failed build."""
+    try:
+        yield from lines
+    except DockerError as error:
+        yield transfer.line_of({"errorDetail": {"message": str(error)}, "error": str(error)})

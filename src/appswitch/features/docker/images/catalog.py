@@ -1,10 +1,12 @@
 """Finds the image that a copy's client means. The methods raise DockerError."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from appswitch.features.docker import filters
 from appswitch.features.docker.engine import DockerEngine
 from appswitch.features.docker.images import views
+from appswitch.features.docker.images.bases import BaseImages, hidden_advice
 from appswitch.features.docker.images.tags import ImageTags, familiar, is_private, with_tag
 from appswitch.features.docker.settings import DockerError, Document
 
@@ -24,13 +26,6 @@ class FoundImage(NamedTuple):
         digits = self.image.get("Id", "").removeprefix("sha256:")
         is_tag = with_tag(self.name) in views.tags_of(self.image)
         return bool(digits) and not is_tag and digits.startswith(self.name.removeprefix("sha256:"))
-
-
-def hidden_advice(name: str) -> str:
-    return (
-        f"{name} was built outside this copy, perhaps from other code: build it in this copy, or take that image with "
-        f"`appswitch app run -- docker tag {name} {name}`"
-    )
 
 
 def private_tags(engine: DockerEngine, owner: str) -> list[Document]:
@@ -69,10 +64,19 @@ class ImageCatalog:
 
     def own_tags(self) -> set[str]:
         """Return the shown names of the copy's private tags."""
-        if not self.tags.is_separate:
-            return set()
-        selection = filters.encode({"dangling": ["false"]})
-        return views.own_tags(self.engine.ask("GET", IMAGES, "json", filters=selection) or (), self.tags)
+        return views.own_tags(self._tagged(), self.tags) if self.tags.is_separate else set()
 
-    def view(self) -> views.ImageView:
-        return views.ImageView(self.tags, self.own_tags())
+    def bases(self) -> BaseImages:
+        return BaseImages.of(self.tags, self._tagged())
+
+    def view_of(self, names: Iterable[str]) -> views.ImageView:
+        """Return the view for a few of the engine's tags. That is quicker than a listing of all images."""
+        return views.ImageView(self.tags, {name for name in names if not is_private(name) and self.own(name)})
+
+    def add_tag(self, source: str, name: str) -> None:
+        """Give an image of the engine a tag of this copy."""
+        repository, _, tag = self.tags.real(with_tag(name)).rpartition(":")
+        self.engine.ask("POST", IMAGES, source, "tag", repo=repository, tag=tag)
+
+    def _tagged(self) -> list[Document]:
+        return self.engine.ask("GET", IMAGES, "json", filters=filters.encode({"dangling": ["false"]})) or []

@@ -1,21 +1,19 @@
 """Removes and prunes images, but no tag of another copy. The functions raise DockerError."""
 
-import re
+import json
 import time
 from collections.abc import Iterable
-from datetime import datetime
 
 from appswitch.features.docker import filters
 from appswitch.features.docker.endpoints import ApiCall
+from appswitch.features.docker.engine import EngineReply
 from appswitch.features.docker.images import views
 from appswitch.features.docker.images.catalog import IMAGES, FoundImage, ImageCatalog
 from appswitch.features.docker.images.tags import ImageTags, is_private, repository_of
-from appswitch.features.docker.images.transfer import is_true
-from appswitch.features.docker.names import CONTAINERS, labels_of
+from appswitch.features.docker.images.transfer import is_true, line_of
+from appswitch.features.docker.names import CONTAINERS
+from appswitch.features.docker.prunes import STREAM_TYPE
 from appswitch.features.docker.settings import DockerError, Document
-
-_SECONDS = {"h": 3600, "m": 60, "s": 1, "ms": 1e-3, "us": 1e-6, "µs": 1e-6, "ns": 1e-9}
-_DURATION_PIECE = r"([0-9]+\.?[0-9]*|\.[0-9]+)(h|ms|m|s|us|µs|ns)"
 
 
 def names_to_remove(found: FoundImage, tags: ImageTags, *, is_forced: bool) -> list[str]:
@@ -59,45 +57,36 @@ def is_plain_prune(catalog: ImageCatalog, given: filters.Filters) -> bool:
     return not any(is_private(tag) for row in rows for tag in views.tags_of(row))
 
 
-def prune(catalog: ImageCatalog, given: filters.Filters) -> Document:
+def prune(catalog: ImageCatalog, call: ApiCall) -> EngineReply:
     """Remove the images without tags, and this copy's tags of unused images. No filter of the engine selects tags."""
+    given = filters.parse(call.get("filters"))
+    reply = catalog.engine.request(call.with_parameter("filters", filters.encode(given | {"dangling": ["true"]})))
+    is_streamed = reply.is_ok and any(value.startswith(STREAM_TYPE) for _, value in reply.headers)
+    messages = [json.loads(line) for line in reply.body.splitlines()] if is_streamed else [{"aux": reply.json()}]
+    if (report := messages[-1].get("aux")) is None:  # the stream has ended with an error
+        return reply
+    records, size = _remove_unused(catalog, {key: values for key, values in given.items() if key != "dangling"})
+    report["ImagesDeleted"] = [*(report.get("ImagesDeleted") or ()), *records] or None
+    report["SpaceReclaimed"] = report.get("SpaceReclaimed", 0) + size
+    messages[-1:-1] = [{"status": action.lower(), "id": name} for record in records for action, name in record.items()]
+    return reply._replace(body="".join(map(line_of, messages if is_streamed else [report])).encode())
+
+
+def _remove_unused(catalog: ImageCatalog, given: filters.Filters) -> tuple[list[Document], int]:
+    """Return the engine's records of the removals, and about how many bytes they have freed."""
     engine, tags = catalog.engine, catalog.tags
-    report: Document = engine.ask("POST", IMAGES, "prune", filters=filters.encode(given | {"dangling": ["true"]}))
-    records: list[Document] = report.get("ImagesDeleted") or []
+    selects = filters.prune_selection(given, IMAGES, time.time(), takes_named_volumes=False)
     used = {row["ImageID"] for row in engine.list(CONTAINERS)}
-    for row in engine.ask("GET", IMAGES, "json", **{"shared-size": "1"}) or ():
-        if row["Id"] in used or not matches_prune(row, given, time.time()):
-            continue
-        for tag in views.tags_of(row):
-            if tags.is_own(tag) if tags.is_separate else not is_private(tag):
-                reply = engine.request(ApiCall("DELETE", "", (IMAGES, tag)))
-                records += [] if reply.status in (404, 409) else reply.json() or []
-        if {"Deleted": row["Id"]} in records:
-            report["SpaceReclaimed"] += row["Size"] - max(row.get("SharedSize", 0), 0)
-    return report | {"ImagesDeleted": _shown(records, tags) or None}
-
-
-def matches_prune(row: Document, given: filters.Filters, now: float) -> bool:
-    """Apply the filters of a prune to a listed image, as the engine does."""
-    labels = labels_of(row)
-
-    def has_all(key: str) -> bool:
-        pieces = (label.partition("=") for label in given.get(key, ()))
-        return all(labels.get(name) == value if equals else name in labels for name, equals, value in pieces)
-
-    is_spared = "label!" in given and has_all("label!")
-    is_old = all(row["Created"] <= _moment(text, now) for text in given.get("until", ()))
-    return has_all("label") and is_old and not is_spared
-
-
-def _moment(text: str, now: float) -> float:
-    """Return the time that a duration before now, a date or a number of seconds stands for."""
-    if re.fullmatch(f"(?:{_DURATION_PIECE})+", text):
-        return now - sum(float(number) * _SECONDS[unit] for number, unit in re.findall(_DURATION_PIECE, text))
-    try:
-        return datetime.fromisoformat(text).timestamp() if "-" in text else float(text)
-    except ValueError:
-        raise DockerError(f"the filter until={text} is no time: give a duration such as 24h, or a date") from None
+    rows = [row for row in engine.ask("GET", IMAGES, "json", **{"shared-size": "1"}) or () if row["Id"] not in used]
+    records: list[Document] = []
+    for tag in (tag for row in filter(selects, rows) for tag in views.tags_of(row)):
+        if tags.is_own(tag) if tags.is_separate else not is_private(tag):
+            reply = engine.request(ApiCall("DELETE", "", (IMAGES, tag)))
+            if reply.status not in (404, 409):  # it is gone, or in use again
+                records += reply.json() or ()
+    deleted = {record.get("Deleted") for record in records}
+    size = sum(row["Size"] - max(row.get("SharedSize", 0), 0) for row in rows if row["Id"] in deleted)
+    return _shown(records, tags), size
 
 
 def _shown(records: Iterable[Document], tags: ImageTags) -> list[Document]:

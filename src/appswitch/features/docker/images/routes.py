@@ -1,17 +1,18 @@
 """Handles the requests about images, builds and BuildKit."""
 
-import json
 from collections.abc import Callable, Iterator
 from functools import partial
 
 from appswitch.features.docker import filters
+from appswitch.features.docker.creation import field
 from appswitch.features.docker.endpoints import ApiCall
 from appswitch.features.docker.engine import DockerEngine, EngineReply
 from appswitch.features.docker.exchange import JSON_HEADERS, Exchange
 from appswitch.features.docker.images import archives, builds, removal, transfer, views
-from appswitch.features.docker.images.catalog import IMAGES, ImageCatalog, hidden_advice
-from appswitch.features.docker.images.tags import ImageTags, familiar, is_private, repository_of, with_tag
-from appswitch.features.docker.settings import DockerError
+from appswitch.features.docker.images.bases import hidden_advice
+from appswitch.features.docker.images.catalog import IMAGES, ImageCatalog
+from appswitch.features.docker.images.tags import ImageTags, familiar, is_private, repository_of
+from appswitch.features.docker.settings import DockerError, Document
 lazy from appswitch.features.docker.buildkit import connections
 
 _OK = EngineReply(200, JSON_HEADERS, b"")
@@ -36,8 +37,14 @@ class ImageRequest:
             action(call)
         return action is not None
 
-    def for_container(self, reference: str, warn: Callable[[str], None]) -> str:
-        """Return the engine's name of the image from which a client creates a container."""
+    def for_container(self, body: Document, warn: Callable[[str], None]) -> None:
+        """Give a new container the engine's names of its image, and of those that it mounts."""
+        body["Image"] = self._used_name(field(body, "Image") or "", warn)
+        for mount in field(field(body, "HostConfig") or {}, "Mounts") or ():
+            if field(mount, "Type") == "image":
+                mount["Source"] = self._used_name(field(mount, "Source") or "", warn)
+
+    def _used_name(self, reference: str, warn: Callable[[str], None]) -> str:
         found = self._catalog.find(reference)
         if self._tags.is_separate and views.is_built(found.image) and not (is_private(found.name) or found.is_by_id):
             warn(f"the image {reference} was built outside this copy: build it in this copy to run this copy's code")
@@ -55,13 +62,13 @@ class ImageRequest:
                 return self._remove
             case "POST", ("images", "prune"):
                 given = filters.parse(call.get("filters"))
-                return None if removal.is_plain_prune(self._catalog, given) else partial(self._prune, given)
+                return None if removal.is_plain_prune(self._catalog, given) else self._prune
         return None
 
     def _action_of_separate_copy(self, call: ApiCall, find: builds.Find) -> Callable[[ApiCall], None] | None:
         match call.method, call.pieces:
             case "POST", ("build",):
-                return partial(builds.build, self._exchange, self._catalog, find=find)
+                return lambda call: builds.ImageBuild(self._exchange, self._catalog, call).run(find)
             case "POST", ("grpc",):
                 return lambda _: connections.serve_upgraded(self._exchange, self._catalog)
             case "POST", ("images", "create"):
@@ -91,19 +98,24 @@ class ImageRequest:
                 given["reference"] = [*patterns, *map(self._tags.real, patterns)]
             call = call.with_parameter("filter", "").with_parameter("filters", filters.encode(given))
         reply = self._engine.request(call)
-        self._exchange.reply(reply, self._catalog.view().listing(reply.json() or ()))
+        view = views.ImageView(self._tags, self._catalog.own_tags())
+        self._exchange.reply(reply, view.listing(reply.json() or ()))
 
     def _describe(self, reference: str, call: ApiCall) -> None:
         reply = self._engine.request(_about(call, self._catalog.find(reference).name))
-        document, view = reply.json(), self._catalog.view()
-        self._exchange.reply(reply, view.image(document) if call.pieces[-1] == "json" else view.history(document))
+        if call.pieces[-1] == "json":
+            image = reply.json()
+            self._exchange.reply(reply, self._catalog.view_of(views.tags_of(image)).image(image))
+        else:
+            steps = reply.json() or []
+            view = self._catalog.view_of(tag for step in steps for tag in step.get("Tags") or ())
+            self._exchange.reply(reply, view.history(steps))
 
     def _remove(self, call: ApiCall) -> None:
         self._exchange.reply(_OK, removal.remove(self._catalog, call, "/".join(call.pieces[1:])))
 
-    def _prune(self, given: filters.Filters, _: ApiCall) -> None:
-        self._exchange.read_body()
-        self._exchange.reply(_OK, removal.prune(self._catalog, given))
+    def _prune(self, call: ApiCall) -> None:
+        self._exchange.reply(removal.prune(self._catalog, call))
 
     # a separate copy --------------------------------------------------------------------------------
 
@@ -182,13 +194,12 @@ class ImageRequest:
         """Yield the lines. If the pull succeeds, but `name` would not lead to its image, make that a private tag."""
         has_failed = False
         for line in lines:
-            has_failed = has_failed or ("errorDetail" in line and "errorDetail" in json.loads(line))
+            has_failed = has_failed or "errorDetail" in transfer.message_of(line)
             yield line
         if has_failed:
             return
         if source != name or self._catalog.own(name) or self._catalog.hides(self._engine.inspect(IMAGES, name) or {}):
-            repository, _, tag = self._tags.real(with_tag(name)).rpartition(":")
-            self._engine.ask("POST", IMAGES, source, "tag", repo=repository, tag=tag)
+            self._catalog.add_tag(source, name)
 
     def _report(self, call: ApiCall, body: Iterator[bytes]) -> None:
         """Send a request whose reply reports progress."""

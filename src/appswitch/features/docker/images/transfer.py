@@ -1,5 +1,6 @@
 """Sends a client's request to the engine with its headers and a body of any size, and streams the reply back."""
 
+import json
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 
@@ -8,6 +9,7 @@ import h11
 from appswitch.features.docker.endpoints import ApiCall
 from appswitch.features.docker.engine import DockerEngine, ReplyStream
 from appswitch.features.docker.exchange import Exchange
+from appswitch.features.docker.settings import Document
 
 _OWN_HEADERS = (b"connection", b"content-length", b"expect", b"host", b"transfer-encoding", b"upgrade")
 
@@ -49,3 +51,15 @@ def lines(stream: ReplyStream) -> Iterator[str]:
         yield from (line.decode(errors="replace") + "\n" for line in complete)
     if rest:
         yield rest.decode(errors="replace")
+
+
+def message_of(line: str) -> Document:
+    """Return the object in a line of progress, or an empty one."""
+    with suppress(ValueError):
+        if isinstance(message := json.loads(line), dict):
+            return message
+    return {}
+
+
+def line_of(message: Document) -> str:
+    return json.dumps(message, separators=(",", ":")) + "\r\n"

@@ -84,10 +84,13 @@ def show_usage(usage: Document, tags: ImageTags) -> None:
 
 
 def show_container(container: Document, tags: ImageTags) -> None:
-    """Rewrite the name of a listed or inspected container's image, in place."""
+    """Rewrite the names of a listed or inspected container's images, in place."""
     holder = container.get("Config") or container
     if holder.get("Image"):
         holder["Image"] = tags.shown(holder["Image"])
+    for mount in [*(container.get("Mounts") or ()), *((container.get("HostConfig") or {}).get("Mounts") or ())]:
+        if mount.get("Type") == "image":
+            mount.update({key: tags.shown(mount[key]) for key in mount.keys() & {"Name", "Source"}})
 
 
 def show_event(event: Document, tags: ImageTags) -> bool:
