@@ -43,12 +43,15 @@ def copies(desk: Desk, files: dict[str, str]) -> tuple[Place, Place]:
 @pytest.mark.security
 def test_a_worktrees_gateway_leads_to_its_own_ports_and_the_machines_but_not_to_the_main_folders(desk):
     main, fix = copies(desk, WEB)
+    main.write({"app.toml": WEB["app.toml"].replace("127.0.0.1:", "") + 'expose = "9090:8000"\n'})
+    main.up()
+    assert main.sh("curl -fsS 172.17.0.1:9090/me") == "shop-part"
     folder = f"--label com.docker.compose.project.working_dir={main.path}"
     main.inside(f"docker run -d -p 5432:80 -p 5433:80 {page('shop')}")
     main.sh(f"docker run -d -p 5434:80 {folder} {page('shop')}; docker run -d -p 7000:80 {page('machine')}")
     fix.inside(f"docker run -d -p 5432:80 {page('fix')}; docker run -d --name idle {CALLING} {BOX} {IDLE}")
-    seen = fix.inside(pages("idle", 8000, 5432, 7000, 5433, 5434))
-    assert seen.split() == ["fix-part", "fix", "machine", "7", "7"]
+    seen = fix.inside(pages("idle", 8000, 5432, 7000, 5433, 5434, 9090))
+    assert seen.split() == ["fix-part", "fix", "machine", "7", "7", "7"]
 
     address = fix.inside(f"docker exec idle grep {HOST} /etc/hosts").split()[0]
     get = f"curl -fsS -m 20 {address}:8000/me"
@@ -66,7 +69,8 @@ def test_a_doorway_is_hidden_follows_the_machine_and_returns_after_a_crash(desk)
     fix.inside(f"docker network create net; docker run -d --name idle --network net {CALLING} {mount} {BOX} {IDLE}")
     listed = "docker ps -a --format {{.Names}}; docker network inspect -f '{{len .Containers}}' net"
     assert fix.inside(listed).split() == ["idle", "1"]
-    assert "doorway" not in main.inside("docker ps -a")
+    for copy in (main, fix):
+        assert "doorway" not in copy.inside("docker ps -a; docker images")
 
     servers = ["busybox httpd -f -p 127.0.0.1:7001", "busybox httpd -f -p 7000", f"{script} serve 8125 machine"]
     pids = main.sh("; ".join(f"{{ {each} &>/dev/null & echo $!; }}" for each in servers)).split()
@@ -144,7 +148,8 @@ def test_the_requests_to_the_engine_grow_as_the_containers_do(desk):
         counts = []
         for number in (4, 40):
             before = log.stat().st_size
-            fix.inside(f"for _ in $(seq {number}); do docker run -d --network none {BOX} {IDLE}; done")
+            for _ in range(number // 4):
+                fix.inside(f"for _ in 1 2 3 4; do docker run -d --network none {BOX} {IDLE}; done")
             counts.append(log.stat().st_size - before)
             fix.inside("docker rm -f $(docker ps -q)")
         fix.down()

@@ -40,13 +40,3 @@ class GatewayPorts:
                 if error.errno != errno.EADDRNOTAVAIL:
                     reason = "a server of the machine has it" if error.errno == errno.EADDRINUSE else "it needs root"
                     self._warn(f"at host-gateway, port {port} leads to the machine and not to this copy: {reason}")
-
-
-def is_of_machine(address: str) -> bool:
-    """Return whether this machine has an IPv4 address."""
-    try:
-        with socket.socket() as sock:
-            sock.bind((address, 0))
-    except OSError:
-        return False
-    return True

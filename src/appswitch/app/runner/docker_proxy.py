@@ -17,7 +17,7 @@ from appswitch.app.command import run_arguments
 from appswitch.app.parts.readiness import Observation, ObservedListener, ObservedProgram
 from appswitch.app.plan import Part, Plan
 from appswitch.app.runner.docker_clients import DockerClients
-from appswitch.app.runner.docker_gateways import GatewayPorts, is_of_machine
+from appswitch.app.runner.docker_gateways import GatewayPorts
 from appswitch.app.runner.instance import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.app.store import docker_status
@@ -138,7 +138,8 @@ class DockerProxy:
             self._report("", f"stopped {', '.join(stopped)}")
 
     def _start(self, shell: Mapping[str, str]) -> None:
-        command = link.command(self._settings, docker_plan.opened_ports(self._plan))
+        application = link.CopyInSwitch(self._run_dir.path, self._plan.name)
+        command = link.command(self._settings, docker_plan.opened_ports(self._plan), application)
         arguments = run_arguments(self._run_dir, docker_plan.proxy_options(self._plan).arguments(), command)
         self._last_lines.clear()
         try:
@@ -222,7 +223,7 @@ class DockerProxy:
         if gateways != list(self.gateways):
             self.gateways = gateways
             self._observe()
-        self._send({"op": "done", "unusable": [each for each in gateways if not is_of_machine(each)]})
+        self._send({"op": "done"})
 
     def _on_lines(self, lines: list[str]) -> None:
         self._last_lines += lines

@@ -8,7 +8,7 @@ decisions are in `names.py`, `creation.py`, `filters.py`, `replies.py` and `port
 client, and `engine.py` to the engine.
 
 The proxy is a program of the copy (`program.py`), so it listens on the copy's localhost. It follows the containers
-(`tracker.py`), and forwards their ports (`forwarding.py`). The copy's runner starts it, and does for it what needs the
-machine's network (`link.py`). Commands use `contexts.py` to find the engine, and `housekeeping.py` to stop and remove
-containers. `app/store/identity.py` chooses the prefix.
+(`tracker.py`), forwards their ports (`forwarding.py`), and serves their `host-gateway` (`gateways.py`). The copy's
+runner starts it, and does for it what needs the machine's network (`link.py`). Commands use `contexts.py` to find the
+engine, and `housekeeping.py` to stop and remove containers. `app/store/identity.py` chooses the prefix.
 """

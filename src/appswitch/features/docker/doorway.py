@@ -14,12 +14,14 @@ from appswitch.control import wire
 from appswitch.features.docker.endpoints import ApiCall
 from appswitch.features.docker.engine import DockerEngine
 from appswitch.features.docker.gateway_routes import GatewayRoute
+from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.names import CONTAINERS, DOORWAY_PREFIX, OWNER_LABEL
 from appswitch.features.docker.ports import Place
 from appswitch.features.docker.settings import SOCKET_SUFFIX, DockerError, DockerSettings, Document
 from appswitch.linux.process import procfs
 
-_IMAGE = "localhost/appswitch-doorway:1"
+#: No copy has this owner, so none sees the image.
+_IMAGE = ImageTags("doorway").real("empty:1")
 #: Seconds for which a doorway may be silent, and between two checks whether one that starts has exited.
 _TIMEOUT, _CHECK_INTERVAL = 30.0, 1.0
 #: The path of the proxy's socket in the container.
@@ -113,7 +115,7 @@ def _listen(path: str) -> socket.socket:
 
 def _description(owner: str, route: GatewayRoute, path: str) -> Document:
     """Return the body of the request that creates a doorway."""
-    python = os.path.realpath(sys.executable)
+    python = os.path.realpath(getattr(sys, "_base_executable", sys.executable))
     program = resources.files("appswitch.features.docker").joinpath("doorway_program.py").read_text()
     prefixes = {sys.base_prefix, os.path.realpath(sys.base_prefix), python} - {"/"}
     mounted = {each: each for each in (*_SYSTEM_PATHS, *prefixes) if os.path.exists(each)} | {_INNER_PATH: path}

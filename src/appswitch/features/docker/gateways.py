@@ -2,17 +2,19 @@
 
 import threading
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple, NoReturn
 
 from appswitch.control import wire
+from appswitch.control.errors import SwitchError
 from appswitch.features.docker import gateway_routes, strangers
 from appswitch.features.docker.doorway import Doorway
 from appswitch.features.docker.engine import DockerEngine
 from appswitch.features.docker.forwarding import OWN_LOCALHOST, PortForwarding
 from appswitch.features.docker.gateway_routes import DEFAULT_BRIDGE, GatewayRoute
+from appswitch.features.docker.link import CopyInSwitch
 from appswitch.features.docker.machine import MachineNetwork
 from appswitch.features.docker.names import CONTAINERS, NETWORKS, Names
 from appswitch.features.docker.ports import TCP, Place
@@ -39,20 +41,20 @@ class _OpenDoorway(NamedTuple):
 
 
 class CopyGateways:
-    """The gateways of one copy. A runner that does not send the parts' ports allows no doorways."""
+    """The gateways of one copy. Without `application`, the runner sends no ports, so there are no doorways."""
 
     def __init__(
         self,
         settings: DockerSettings,
+        application: CopyInSwitch | None,
         forwarding: PortForwarding,
         machine: MachineNetwork,
         warn: Callable[[str], None],
-        *,
-        gets_ports: bool,
     ) -> None:
         self._settings, self._forwarding, self._machine, self._warn = settings, forwarding, machine, warn
         self._engine = DockerEngine(settings.engine, _ENGINE_TIMEOUT)
-        self._has_doorways = gets_ports and Names.of(settings).is_separate
+        self._application = application
+        self._has_doorways = application is not None and Names.of(settings).is_separate
         self._lock = threading.Lock()
         self._is_needed = threading.Event()
         self._routes: Collection[GatewayRoute] = ()
@@ -129,7 +131,7 @@ class CopyGateways:
         return None
 
     def _server_at_doorway(self, route: GatewayRoute, machine: str, place: Place, peer: str) -> tuple[str, int] | None:
-        with suppress(DockerError):
+        with suppress(SwitchError):
             if not self._admits(route, peer):
                 return None
             if target := self._ports.targets.get(place):
@@ -139,7 +141,7 @@ class CopyGateways:
             if not machine or place not in self._servers:
                 return None
             rows = self._engine.ask("GET", CONTAINERS, "json") or []
-            if place not in {*self._ports.reserved, *strangers.places_of_others(self._engine, self._settings, rows)}:
+            if place not in {*self._ports.reserved, *self._places_of_others(rows)}:
                 return machine, place.port
         return None
 
@@ -147,6 +149,11 @@ class CopyGateways:
         """Return whether a client is one of the copy's containers, as the engine says right now."""
         network = self._engine.inspect(NETWORKS, route.network) or {}
         return gateway_routes.container_at(network, peer) in self._ports.ids
+
+    def _places_of_others(self, rows: Sequence[Document]) -> set[Place]:
+        """Return the machine's ports that lead to other copies, given a listing of containers. Raises SwitchError."""
+        of_parts = strangers.places_of_parts(self._application) if self._application else set()
+        return of_parts | strangers.places_of_containers(self._engine, self._settings, rows)
 
     def _machine_address(self, network: str) -> str:
         found = self._engine.inspect(NETWORKS, network)
@@ -186,6 +193,6 @@ class CopyGateways:
         addresses = {held.machine for held in self._open.values()} - {""}
         seen = {place: inode for address in addresses for place, inode in self._machine.servers(address).items()}
         if seen != self._seen:
-            with suppress(DockerError):  # the next look tries again
-                others = strangers.places_of_others(self._engine, self._settings, self._engine.list(CONTAINERS))
+            with suppress(SwitchError):  # the next look tries again
+                others = self._places_of_others(self._engine.list(CONTAINERS))
                 self._seen, self._servers = seen, seen.keys() - others

@@ -14,7 +14,7 @@ from typing import NoReturn
 from appswitch.control import wire
 from appswitch.features.docker.forwarding import PortForwarding
 from appswitch.features.docker.gateways import CopyGateways
-from appswitch.features.docker.link import RunningContainer
+from appswitch.features.docker.link import CopyInSwitch, RunningContainer
 from appswitch.features.docker.machine import MachineNetwork
 from appswitch.features.docker.ports import Place
 from appswitch.features.docker.proxy import Proxy
@@ -42,7 +42,8 @@ def _run(argument: str) -> None:
     link = socket.socket(fileno=0)
     runner = _Runner(link)
     machine = MachineNetwork(wire.peer_credentials(link)[0])
-    gateways = CopyGateways(settings, forwarding, machine, partial(runner.warn, ""), gets_ports="sends_ports" in job)
+    application = CopyInSwitch(*job["application"]) if "application" in job else None
+    gateways = CopyGateways(settings, application, forwarding, machine, partial(runner.warn, ""))
     tracker = Tracker(settings, forwarding, gateways, runner)
     proxy = Proxy(settings, tracker, job["opened"], runner.warn)
     _start_vital_thread(partial(runner.serve, proxy, forwarding))

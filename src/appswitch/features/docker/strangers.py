@@ -1,19 +1,31 @@
-"""Finds the ports of the machine that lead to the containers of the main folder, or of another copy."""
+"""Finds the ports of the machine that lead to the main folder, or to another copy than a separate one."""
 
 import os
 from collections.abc import Sequence
 from glob import escape, glob
 
+from appswitch.control import client
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import ListServices
 from appswitch.features.docker import ports, usage
 from appswitch.features.docker.engine import DockerEngine
+from appswitch.features.docker.link import CopyInSwitch
 from appswitch.features.docker.names import CONTAINERS, FOLDER_LABEL, PROJECT_LABEL, Names, labels_of
 from appswitch.features.docker.ports import Place
 from appswitch.features.docker.settings import DockerSettings, Document
 from appswitch.linux.process import procfs
 
 
-def places_of_others(engine: DockerEngine, settings: DockerSettings, rows: Sequence[Document]) -> set[Place]:
-    """Return those ports for a separate copy, given a listing of the engine's containers. Raises DockerError.
+def places_of_parts(application: CopyInSwitch) -> set[Place]:
+    """Return the ports at which the parts of other copies are exposed. Raises SwitchError."""
+    services = client.request(RunDir(application.run_dir), ListServices())["result"]
+    others = (row for row in services if row["part"] and row["name"] != application.name)
+    endpoints = (text for row in others for text in row["published"] if "://" not in text)
+    return {Place("", port) for text in endpoints for port in ports.range_of(text.rpartition(":")[2])}
+
+
+def places_of_containers(engine: DockerEngine, settings: DockerSettings, rows: Sequence[Document]) -> set[Place]:
+    """Return the ports that the containers of other copies have, given a listing of the engine's. Raises DockerError.
 
     A plain terminal's container has no owner. It counts if a copy has used it, or if Compose has created it for the
     same repository, or for a project that this copy has too.
