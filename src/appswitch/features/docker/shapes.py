@@ -36,8 +36,6 @@ _HOST_CONFIG: Shape = {
     "Binds": _TEXTS,
     "CapAdd": _TEXTS,
     "CapDrop": _TEXTS,
-    "CapAdd": _TEXTS,
-    "CapDrop": _TEXTS,
     "ExtraHosts": _TEXTS,
     "IpcMode": str,
     "Links": _TEXTS,
