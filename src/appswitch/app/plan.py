@@ -153,6 +153,7 @@ class Plan(NamedTuple):
     command: Sequence[str] = ()  # the words of `app up -- CMD`, if the copy has no file; the runner does not get them
     asks_for_docker: bool = False  # its file has `docker = true`; the runner does not get that either
     docker: DockerSettings | None = None  # is sent apart from the other fields
+    setup: str = ""  # its file's line for a new worktree; the runner does not get it
 
     @classmethod
     def from_json(cls, fields: Sequence[Any], named: Mapping[str, Mapping[str, Any]] | None = None) -> Plan:

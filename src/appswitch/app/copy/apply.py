@@ -12,7 +12,7 @@ from enum import Enum, auto
 from functools import partial
 
 from appswitch.app import gradle, status
-from appswitch.app.copy import deploy, docker, host_ports, planning, stopping, switches
+from appswitch.app.copy import deploy, docker, host_ports, planning, preparation, stopping, switches
 from appswitch.app.copy.choices import Intent
 from appswitch.app.copy.compare import CopyChange
 from appswitch.app.copy.deploy import DeployOptions
@@ -60,14 +60,19 @@ def remember_choices(copy: Copy, change: CopyChange) -> None:
     copy.confiner.save(plan.name)
     host_ports.remember(copy, plan, directory)
     docker.remember(copy, plan)
+    preparation.remember(copy)
     if not directory.has_runner() and (warning := gradle.shared_home_warning(plan, planning.environment())):
         warn(warning)
 
 
 class StartRequest:
-    """The request to a runner for one change. That of `app run` leaves a running copy as it is."""
+    """The request to a runner for one change. That of `app run` leaves a running copy as it is.
 
-    def __init__(self, change: CopyChange, options: DeployOptions) -> None:
+    `after` is an open request of the same command, which holds the copy until this one does.
+    """
+
+    def __init__(self, change: CopyChange, options: DeployOptions, *, after: StartRequest | None = None) -> None:
+        self._after = after
         self.plan = plan = change.plan
         self.keys = list(change.keys)
         self._options = options._replace(numbers=change.numbers)
@@ -121,6 +126,8 @@ class StartRequest:
                 case Phase.WAITING:
                     phase = self._wait_for_exit()
         self._placement.close()
+        if self._after:
+            self._after.session.close()
         return self.session
 
     def _connect(self, on_lines: Callable[[str, list[LogLine]], None]) -> Phase:

@@ -44,6 +44,7 @@ class Choices(NamedTuple):
     env_files: Sequence[Path] | None = None
     host_ports: HostPorts | None = None
     docker: bool | None = None
+    setup: str | None = None  # "" for none
     sandbox: SandboxChoices = SandboxChoices()
     only: bool = False
     forget_parts: bool = False

@@ -16,6 +16,7 @@ from appswitch.app.copy import (
     folder_lock,
     hosts,
     old_switches,
+    preparation,
     reconcile,
     stopping,
     switches,
@@ -168,7 +169,14 @@ class CopyPlacement:
             self._copies.settings_of(copy.file.parent).update()
         has_default_name = self._origin.has_default_name or copy.name == copy.confiner.default_name()
         as_name = "" if has_default_name else copy.name
-        return self._copies.registry.register(copy.file, copy.name, as_name, self.state.home, is_confined=is_confined)
+        return self._copies.registry.register(
+            copy.file,
+            copy.name,
+            as_name,
+            self.state.home,
+            is_confined=is_confined,
+            needs_setup=preparation.is_due(copy),
+        )
 
     def _last_run(self) -> Run | None:
         saved = self.state.read()

@@ -46,7 +46,7 @@ _PART_KEYS = (
     *_OPTIONS,
 )
 _SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT, ProgramSpec.exclusive_ports.option)
-_TOP_KEYS = ("name", "ip", "strict", "docker", "env", "env-file", "host-ports", *_SHARED_OPTIONS)
+_TOP_KEYS = ("name", "ip", "strict", "docker", "setup", "env", "env-file", "host-ports", *_SHARED_OPTIONS)
 _INCLUDE_KEYS = (INCLUDE, "needs", "calls", "env")
 #: Maps the keys of Compose and other tools to ours, for suggestions in error messages.
 _SYNONYMS = {
@@ -117,6 +117,9 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
             app_file.strict = strict
         case "docker", bool(docker):
             app_file.docker = docker
+        case "setup", str(text):
+            document.check_value(text)
+            app_file.setup = text.strip()
         case "host-ports" | "host_ports" | "host-port", _:
             app_file.host_ports = _convert(key, lambda given: host_ports.parse(_to_strings(given)), value)
         case _ if (option := key.replace("_", "-")) in _SHARED_OPTIONS:
@@ -131,8 +134,8 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
                 raise ValueError("env-file is already set: keep one")
             app_file.env_files = _convert("env-file", _to_env_files, value)
             app_file.lines["env-file"] = app_file.lines[key]
-        case "name" | "ip" | "strict" | "docker", _:
-            expected = "a string" if key in ("name", "ip") else "true or false"
+        case "name" | "ip" | "strict" | "docker" | "setup", _:
+            expected = "a string" if key in ("name", "ip", "setup") else "true or false"
             raise ValueError(f"{key} takes {expected}, not {format_value(value)}")
         case _, [dict(), *_]:
             raise ValueError(f"a part is a table with single brackets: write [{key[:80]}]")

@@ -92,6 +92,7 @@ class AppFile:
     ip: str | None = None
     strict: bool = False
     docker: bool = False
+    setup: str = ""
     options: dict[str, list[str]] = field(default_factory=dict)  # `egress-allow` and `egress-audit`, for all parts
     host_ports: tuple[int, ...] = ()
     env: dict[str, str] = field(default_factory=dict)

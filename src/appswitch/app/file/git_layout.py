@@ -86,9 +86,9 @@ def places(folder: Path) -> list[RepositoryPlace]:
         if any(place.common_dir == common_dir for place in found):
             break
         found.append(RepositoryPlace(common_dir, below))
-        if (main_folder := _main_folder_of_submodule(common_dir)) is None:
+        if (outer := _main_folder_of_submodule(common_dir)) is None:
             break
-        folder = main_folder
+        folder = outer
     return found
 
 
@@ -118,9 +118,13 @@ def worktree_git_dirs(common_dir: Path) -> list[Path]:
         return []
 
 
+def main_folder(common_dir: Path) -> Path | None:
+    """Return the root of a repository's main checkout, if `knows_main_folder`."""
+    return common_dir.parent if common_dir.name == ".git" else _main_folder_of_submodule(common_dir)
+
+
 def _roots(common_dir: Path) -> list[Path]:
-    main_folder = common_dir.parent if common_dir.name == ".git" else _main_folder_of_submodule(common_dir)
-    roots = [main_folder] if main_folder else []
+    roots = [main] if (main := main_folder(common_dir)) else []
     for git_dir in worktree_git_dirs(common_dir):
         with suppress(OSError, ValueError):  # git is just adding or removing it
             if named := _first_line(git_dir / "gitdir"):

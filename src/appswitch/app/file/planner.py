@@ -135,7 +135,7 @@ class Planner:
         options = options.adding(ProgramSpec.transport, TRANSPORT)
         env = source.dotenv | source.document.env
         plan = Plan(root.host, self._file, parts, env, options, application=source.name)
-        return plan._replace(asks_for_docker=_asks_for_docker(source))
+        return plan._replace(asks_for_docker=_asks_for_docker(source), setup=source.document.setup)
 
     def _add_file(self, scope: _Scope) -> list[str]:
         """Add the parts of a file and of its includes, and return their keys."""

@@ -64,6 +64,7 @@ class Runner:
         #: The variable that names the parts' browser, if that is the copy's window.
         self.browser_variable: Mapping[str, str] = {}
         self.distributed = False
+        self._has_plan = False
         self._instances: dict[str, list[PartInstance]] = {}
         self.stopper = Stopper(run_dir, plan.digest, self._report)
         self.deploy = Deploy(plan, self._instances, self.stopper, self._report)
@@ -94,7 +95,7 @@ class Runner:
         """Adopt a request's plan, start its parts, and begin to replace the instances that are outdated."""
         if (request.plan.options, request.plan.sandbox) != (self.plan.options, self.plan.sandbox):
             self._dialers.stop()
-        self.plan = request.plan
+        self.plan, self._has_plan = request.plan, True
         self._finished_steps &= self.plan.parts.keys()
         self._warned = set()
         self._observe()
@@ -247,7 +248,7 @@ class Runner:
 
     def _update_docker(self) -> float | None:
         """Serve the Docker socket, once a command has sent its plan. Return the time of the next attempt."""
-        if self._docker is None or not self._instances:
+        if self._docker is None or not self._has_plan:
             return None
         return self._docker.update(self.last_shell, lambda: self._is_switch_down)
 

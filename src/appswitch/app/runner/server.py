@@ -292,8 +292,8 @@ class _Server:
             self._expect_command(client)
 
     def _expect_command(self, client: CommandConnection) -> None:
-        """Keep the Docker socket for a client that starts or becomes a command, until the switch lists that."""
-        if self._runner.plan.docker:
+        """Stay up for a client that starts or becomes a command, even before the switch lists that."""
+        if self._runner.plan.docker or not self._runner.all_instances():
             self._run_commands.expect(client.sock)
 
     def _on_window(self, client: CommandConnection, exit_code: int, lines: list[str]) -> None:

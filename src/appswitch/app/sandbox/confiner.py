@@ -61,6 +61,10 @@ class Confiner:
         """Whether this command confines a folder that was not confined."""
         return self._stored is None and self._wanted is not None
 
+    @property
+    def is_confined(self) -> bool:
+        return self._wanted is not None
+
     def inherit_command(self, words: Sequence[str]) -> None:
         """Let a folder that this command confines keep the start command that it has had, as one of its own."""
         if self._wanted is not None and self.is_new:

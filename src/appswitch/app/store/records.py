@@ -77,6 +77,7 @@ class CopyRecord(NamedTuple):
     origins: Mapping[str, Origin] = {}  # by the directory of each run
     #: The labels of the objects with plain names that it keeps, or None until `docker_owners.py` has settled that.
     docker_kept: Sequence[str] | None = None
+    needs_setup: bool = False  # its worktree is new, and `up` has not prepared it yet
 
     @property
     def id(self) -> str:
@@ -107,7 +108,8 @@ def read(path: Path) -> CopyRecord | None:
     with suppress(*files.DAMAGE):
         document = json.loads(path.read_bytes())
         if document["version"] == formats.COPY_FILE:
-            kept = document.setdefault("docker_kept", None)
+            document = {"docker_kept": None, "needs_setup": False} | document
+            kept = document["docker_kept"]
             record = CopyRecord(path, *(document[field] for field in CopyRecord._fields[1:]))
             return record._replace(
                 folder=_folder_id(document["folder"]),

@@ -59,7 +59,9 @@ class CopyRegistry:
         """Return the record of a file's copy. `as_name` is its name if --as has chosen that, or else ""."""
         return identity.find(self.records, self.site_of(file.parent), as_name, _variant(file))
 
-    def register(self, file: Path, name: str, as_name: str, home: str, *, is_confined: bool) -> CopyRecord:
+    def register(
+        self, file: Path, name: str, as_name: str, home: str, *, is_confined: bool, needs_setup: bool = False
+    ) -> CopyRecord:
         """Like `find`, but store where the copy is now, in a new record in `home` if it has none."""
         folder = file.parent
         site = self._sites[folder] = self.site_of(folder)._replace(is_confined=is_confined)
@@ -78,12 +80,20 @@ class CopyRegistry:
             subfolder=site.subfolder,
             repository=repository,
             is_confined=is_confined,
+            needs_setup=needs_setup,
             browser=identity.own_browser_name(
                 record._replace(name=name, file=str(file)), self._others(record), state.machine_id()
             ),
         )
         del self._sites[folder]  # it may have a new token
         return record
+
+    def of_folder(self, folder: Path) -> list[CopyRecord]:
+        """Return the records of all copies of a folder."""
+        return [each for each in self.records if identity.evidence(each, self.site_of(folder))]
+
+    def mark_prepared(self, record: CopyRecord) -> None:
+        self._change(record, needs_setup=False)
 
     def at(self, path: Path) -> CopyRecord:
         if path not in self._records:

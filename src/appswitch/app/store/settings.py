@@ -31,6 +31,7 @@ class RepositoryValues(NamedTuple):
     host_ports: HostPorts = ()
     docker: bool | None = None  # None leaves the choice to the application's file, or to the default
     commands: Mapping[str, SharedCommand] = {}  # by the path of their folder below a checkout's root
+    setups: Mapping[str, str] = {}  # the lines of --setup, by the same keys
 
 
 class RepositorySettings:
@@ -82,7 +83,8 @@ class RepositorySettings:
     def _filled(self, values: RepositoryValues, earlier: EarlierSettings) -> RepositoryValues:
         commands = {self.subfolder: SharedCommand(earlier.command)} if earlier.command else {}
         docker = earlier.docker if values.docker is None else values.docker
-        return RepositoryValues(values.host_ports or earlier.host_ports, docker, {**commands, **values.commands})
+        host_ports = values.host_ports or earlier.host_ports
+        return values._replace(host_ports=host_ports, docker=docker, commands={**commands, **values.commands})
 
     def _is_replaced(self, source: Path) -> bool:
         """Return False for the file of a former path that has another repository by now, which may use it."""
@@ -103,6 +105,7 @@ def _encode(repository: Path, values: RepositoryValues) -> dict[str, object]:
         "host_ports": host_ports.show(values.host_ports),
         "docker": values.docker,
         "commands": {folder: command._asdict() for folder, command in values.commands.items()},
+        "setups": values.setups,
     }
 
 
@@ -113,4 +116,6 @@ def _decode(fields: Any) -> RepositoryValues:
         folder: SharedCommand(start_command.decode(command["words"]), start_command.decode(command["checkouts"]))
         for folder, command in fields["commands"].items()
     }
-    return RepositoryValues(host_ports.parse([fields["host_ports"]]), fields["docker"], commands)
+    setups = dict(fields.get("setups", {}))
+    start_command.decode(list(setups.values()))  # raises TypeError unless they are strings
+    return RepositoryValues(host_ports.parse([fields["host_ports"]]), fields["docker"], commands, setups)

@@ -42,6 +42,7 @@ def parse(values: Values) -> Choices:
         env_files=_env_files(values),
         host_ports=_host_ports(values),
         docker=_on_or_off(values, "docker"),
+        setup=_setup(values),
         sandbox=_sandbox(values),
         only=values.flag("--only"),
         forget_parts=values.flag("--forget-parts"),
@@ -59,6 +60,14 @@ def _on_or_off(values: Values, name: str) -> bool | None:
     if is_on and is_off:
         raise UsageError(f"--{name} contradicts --no-{name}: leave one out")
     return is_on if is_on or is_off else None
+
+
+def _setup(values: Values) -> str | None:
+    if (line := values.one("--setup")) is None:
+        return None
+    if not line.strip():
+        raise UsageError("--setup takes a line for the shell, such as 'npm ci', or none")
+    return "" if line.strip().lower() == "none" else line.strip()
 
 
 def _env_files(values: Values) -> list[Path] | None:

@@ -53,6 +53,7 @@ _UP = Subcommand(
         Option("--only", "", "start only the named parts, and remember them; the others run on other hosts"),
         Option("--forget-parts", "", "forget the parts that --only has named on this host"),
         start.FORGET_COMMAND,
+        Option("--setup", "LINE", "run this once in each new worktree, before its parts, or none; remembered"),
         _FORCE,
         _ALL_AT_ONCE,
         _READY_TIMEOUT,
@@ -65,7 +66,7 @@ _UP = Subcommand(
     examples=("", "-d", "-- npm run dev", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
     common_options="--detach --only --env-file --host-ports --no-docker --timeout --sandbox --egress-allow --file --as",
     option_groups={
-        "Options": "--detach --only --forget-parts --forget-command --force --all-at-once --timeout --env-file "
+        "Options": "--detach --only --forget-parts --forget-command --setup --force --all-at-once --timeout --env-file "
         "--host-ports --docker --no-docker",
         "Sandbox options": " ".join(option.name for option in arguments.SANDBOX_OPTIONS),
     },
@@ -75,6 +76,9 @@ folder's copy if that was renamed, has lost its switch, or runs in a folder that
 
 A command after -- becomes the part `main`. Once it has started, it is remembered for this folder in all worktrees of
 the repository, and wins over a Procfile. Words that all name parts of the folder's file are not a command.
+
+A worktree that has never been started first gets the ignored files that the main folder's .worktreeinclude lists. Then
+the line of --setup runs in the copy. If that fails, the next `up` runs it again.
 
 Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses to
 add a part that another host runs, unless that has `instances`. That guards against mistakes, and is no lock.
@@ -238,7 +242,8 @@ _RUN = Subcommand(
     (_READY_TIMEOUT, _ENV_FILE, _HOST_PORTS),
     examples=("-- pytest", "-- psql -h db"),
     details="""
-If the application is down, this starts it for as long as the command runs.
+If the application is down, this starts it for as long as the command runs. If its start command fails, the command runs
+all the same.
 
 Under this command, `app ps`, `logs`, `restart` and `up` act on the same copy, and `app run` only runs its command.
 

@@ -7,32 +7,31 @@ import os
 import signal
 import time
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import chdir, closing
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from appswitch.app import status
-from appswitch.app.command import become, run_command
-from appswitch.app.copy import apply, compare, docker, hosts, planning, start_commands, stopping
+from appswitch.app import logs, status
+from appswitch.app.command import become
+from appswitch.app.copy import apply, compare, docker, hosts, planning, preparation, start_commands, stopping
 from appswitch.app.copy.apply import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
+from appswitch.app.copy.choices import Intent
+from appswitch.app.copy.compare import CopyChange
+from appswitch.app.copy.deploy import DeployOptions
 from appswitch.app.copy.locate import Locator
-from appswitch.app.file import releases
 from appswitch.app.keyboard import Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.parts import diagnosis, readiness
-from appswitch.app.plan import APP_VARIABLE, Plan
+from appswitch.app.plan import Plan
 from appswitch.cli import which_switch
-from appswitch.cli.commands.app import arguments, browse, plain_urls, stop
+from appswitch.cli.commands.app import arguments, browse, in_copy, plain_urls, stop
 from appswitch.cli.commands.run import find_or_start_switch
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
-from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.launch.foreground import start_child
-from appswitch.linux.process import signalling
 from appswitch.model.apps.url_names import localhost_url
 
 FORGET_COMMAND = Option("--forget-command", "", "forget the command that was given after --, and use the folder's file")
@@ -52,18 +51,46 @@ def up(values: Values, args: list[str]) -> int:
         return 0
 
     copy = locator.default_copy(is_up=True, file=target.file, command=target.command)
+    if is_new := preparation.is_due(copy):
+        preparation.copy_files(copy)
     plan = planning.load(copy)
-    start_commands.check_program(target, plan)
+    setup = preparation.setup_command(copy, plan) if is_new else ""
+    if not setup:  # that may install the program
+        start_commands.check_program(target, plan)
     change = compare.for_up(copy, plan, target.parts, find_or_start_switch)
     _warn_if_unchosen(values, plan, change.placement.state.run_dir)
     apply.remember_choices(copy, change)
     start_commands.announce(locator, target, plan)
 
-    request, advice = StartRequest(change, options), browse.advice(values, plan.name)
+    setup_request = _run_setup(setup, change, options) if setup else None
+    if is_new:
+        preparation.finish(copy)
+    if setup_request:  # it may have written the env files
+        change = compare.for_up(copy, planning.load(copy), target.parts, find_or_start_switch)
+
+    request, advice = StartRequest(change, options, after=setup_request), browse.advice(values, plan.name)
     on_started = partial(_remember_command, locator, request) if target.command else None
     if values.flag("--detach"):
         return _start_detached(request, on_started, advice=advice)
     return _start_attached(request, on_started, advice, all_parts=not target.parts)
+
+
+def _run_setup(line: str, change: CopyChange, options: DeployOptions) -> StartRequest:
+    """Run a setup command in the copy, before any part. Return the request that still holds the copy."""
+    request = StartRequest(change._replace(intent=Intent.RUN, keys=[]), options)
+    session = request.open(lambda _, lines: request.errors.lines(lines))
+    print_stderr(f"setting up {change.plan.name} with `{logs.clean(line)}`")
+    folder = os.path.realpath(os.path.dirname(change.plan.file))
+    with chdir("."):
+        code = in_copy.run_and_wait(*in_copy.prepare(change.plan, request.state, ["/bin/sh", "-c", line], folder))
+    if code:
+        with closing(session):
+            request.release()
+        raise SwitchError(
+            f"the setup command has failed with exit code {code}, so no part was started: the next `up` runs it again, "
+            "and --setup replaces it"
+        )
+    return request
 
 
 def _forget_command(values: Values, locator: Locator, target: start_commands.UpTarget) -> bool:
@@ -121,12 +148,7 @@ def run(values: Values, command: list[str]) -> int:
         plan = plan._replace(docker=None)
     elif plan.docker is None and request.state.has_runner() and not placement.previous_status().distributed:
         plan = docker.unserved(copy, plan, placement.state)
-    variables = plan.env | {APP_VARIABLE: plan.name} | _switch_variable(plan, run_dir)
-    launch = plan.launch(plan.options, _command_folder(plan), planning.environment_in(plan, placement.state), variables)
-    argv = run_command(run_dir, launch.options, command)
-    env = launch.env
-    if plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release
-        os.chdir(launch.folder)
+    argv, env = in_copy.prepare(plan, placement.state, command)
     if change.runs_elsewhere:
         if problem := readiness.name_conflict(plan, readiness.observe(run_dir, plan.digest, plan.hosts)):
             raise SwitchError(problem)
@@ -140,32 +162,17 @@ def run(values: Values, command: list[str]) -> int:
             request.release()
             return 128 + signum
         if request.report_problems() and not request.has_joined:
-            request.release()
-            return print_stderr(f"{plan.name} did not start, so the command was not run", 125)
+            if not plan.command:  # after a failed step of a file, such as a migration, the command could do harm
+                request.release()
+                return print_stderr(f"{plan.name} did not start, so the command was not run", 125)
+            warn(f"{plan.name} did not start, so the command runs in the copy without its server")
         request.is_quiet = True
         # If the application stays up by itself, this process can become the command. Otherwise it must stop it later.
-        code = None if session.is_kept else _run_and_wait(argv, env)
+        code = None if session.is_kept else in_copy.run_and_wait(argv, env)
         request.release()
     if code is None:
         become(argv, env)
     return code
-
-
-def _switch_variable(plan: Plan, run_dir: RunDir) -> dict[str, str]:
-    """Return the variable that names the copy's switch, if commands under `app run` would not find that otherwise."""
-    uid = os.geteuid()
-    named = paths.explicit_run_dir(None, os.environ)
-    found = [named] if named else [paths.user_run_dir(os.environ, uid), *paths.default_run_dirs(uid)]
-    return {} if plan.sandbox or run_dir in found else {paths.RUN_DIR_VARIABLE: run_dir.path}
-
-
-def _command_folder(plan: Plan) -> str:
-    """Return the current folder for a command of `app run`, or the application's if its sandbox lacks that."""
-    with suppress(OSError):
-        folder = os.path.realpath(releases.absolute("."))
-        if plan.sandbox is None or plan.sandbox.shows(folder):
-            return folder
-    return os.path.realpath(os.path.dirname(plan.file))
 
 
 def _start_detached(
@@ -295,23 +302,3 @@ def _start_attached(
     request.errors.print_failures(session.rows)
     failed = any(row.has_failed or row.state == status.BLOCKED for row in session.rows)
     return max(int(failed), stop.report_survivors(session.survivors))
-
-
-def _run_and_wait(argv: list[str], env: dict[str, str]) -> int:
-    """Run a command and return its exit code, as a shell does. SIGINT and SIGQUIT reach it from the terminal."""
-
-    def unless_ignored(*signums: int) -> list[int]:
-        return [signum for signum in signums if signal.getsignal(signum) != signal.SIG_IGN]
-
-    def forward(signum: int, _: object) -> None:
-        try:
-            signalling.send(child.send_signal, child.pid, signum)
-        except signalling.SignalDenied as denial:
-            warn(str(denial))
-
-    with handling_signals(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
-        child = start_child(argv, env)
-        forwarded = unless_ignored(signal.SIGTERM, signal.SIGHUP)
-        with handling_signals(forward, forwarded):
-            code = child.wait()
-    return code if code >= 0 else 128 - code

@@ -1,0 +1,94 @@
+"""Copies into a new worktree the ignored files that the main folder's `.worktreeinclude` lists.
+
+That file has the syntax of .gitignore, so git itself matches the patterns.
+"""
+
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from appswitch.control.errors import SwitchError
+
+FILE_NAME = ".worktreeinclude"
+_ENV_FILE = re.compile(r"\.env(\..*|rc)?|.*\.env")
+
+
+def listed(main_folder: Path) -> list[str]:
+    """Return the relative paths of the files that are listed and ignored. Raises SwitchError."""
+    matching = _git(main_folder, b"", "ls-files", "-z", "--others", "--ignored", f"--exclude-from={FILE_NAME}")
+    ignored = _git(main_folder, matching, "check-ignore", "-z", "--stdin") if matching else b""
+    paths = map(os.fsdecode, ignored.split(b"\0"))
+    return [path for path in paths if path and not path.endswith("/")]  # git names another checkout as a whole
+
+
+def copy(main_folder: Path, worktree: Path, paths: Sequence[str]) -> list[str]:
+    """Copy those files that the worktree lacks, and return their paths. Raises SwitchError."""
+    copied = []
+    for path in paths:
+        source, target = main_folder / path, worktree / path
+        if os.path.lexists(target) or not Path(os.path.realpath(target.parent)).is_relative_to(worktree):
+            continue
+        try:
+            _create_parents(source.parent, target.parent)
+            if source.is_symlink():
+                link = source.readlink()
+                target.symlink_to(
+                    worktree / link.relative_to(main_folder) if link.is_relative_to(main_folder) else link
+                )
+            else:
+                _copy_whole(source, target)
+        except FileNotFoundError:  # a program of the main folder has just removed it
+            continue
+        except OSError as error:
+            raise SwitchError(
+                f"cannot copy {path} from {main_folder} ({error.strerror}): fix that, or take it out of {FILE_NAME}"
+            ) from None
+        copied.append(path)
+    return copied
+
+
+def naming_folder(worktree: Path, paths: Sequence[str], folder: Path) -> list[str]:
+    """Return those of a worktree's env files that have the path of `folder`."""
+    pattern = re.compile(re.escape(os.fsencode(folder)) + rb"(?![\w.-])")
+    found = []
+    for path in (each for each in paths if _ENV_FILE.fullmatch(os.path.basename(each))):
+        with suppress(OSError):
+            if not (file := worktree / path).is_symlink() and pattern.search(file.read_bytes()):
+                found.append(path)
+    return found
+
+
+def _create_parents(source: Path, target: Path) -> None:
+    """Create a folder and its parents with the modes of the originals, which may hide secrets."""
+    if not target.is_dir():
+        _create_parents(source.parent, target.parent)
+        target.mkdir(source.stat().st_mode & 0o777 | 0o700, exist_ok=True)
+
+
+def _copy_whole(source: Path, target: Path) -> None:
+    """Copy a file so that an interruption leaves no part of it. The kernel shares its blocks where it can."""
+    fd, draft = tempfile.mkstemp(prefix=".appswitch-", dir=target.parent)
+    os.close(fd)
+    try:
+        shutil.copy2(source, draft)
+        os.rename(draft, target)
+    finally:
+        Path(draft).unlink(missing_ok=True)
+
+
+def _git(folder: Path, given: bytes, *arguments: str) -> bytes:
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("GIT_")}
+    command = ["git", "-c", "core.fsmonitor=false", "-C", str(folder), *arguments]
+    try:
+        result = subprocess.run(command, input=given, capture_output=True, env=environment, check=False)
+    except OSError as error:
+        raise SwitchError(f"{FILE_NAME} needs git, which cannot be run ({error.strerror}): install it") from None
+    if result.returncode > 1:  # check-ignore exits with 1 if nothing is ignored
+        reason = result.stderr.decode(errors="replace").strip().partition("\n")[0]
+        raise SwitchError(f"git cannot list the files of {folder / FILE_NAME} ({reason}): fix that, and try again")
+    return result.stdout
