@@ -184,7 +184,7 @@ def test_a_pull_is_shared_unless_it_would_replace_a_built_image(desk, copies):
         main.sh(f"{advice.split('`')[1]}; docker rmi {name}")
         fix.inside(f"docker rmi {name}; docker pull {name}")
         assert main.inside(CODE.format(name)) == "fix"
-        fix.inside(f"docker push {name}; docker rmi {name}")
+        fix.inside(f"docker push {name}")
         main.inside(f"{CLASSIC} -t {name} .")
         assert fix.inside(f"docker pull {name} >&2; {CODE.format(name)}").endswith("fix")
         assert main.inside(CODE.format(name)) == "shop"

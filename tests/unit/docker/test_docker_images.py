@@ -65,6 +65,8 @@ def test_a_removal_spares_the_tags_of_other_copies():
         removal.names_to_remove(FoundImage("web:1", image), FIX, is_forced=True)
     pulled = image | {"RepoDigests": [f"web@{ID}"]}
     assert removal.names_to_remove(FoundImage("web:1", pulled), FIX, is_forced=False) == ["web:1"]
+    with pytest.raises(DockerError, match="this copy has not made it"):  # containerd's store gives any image a digest
+        removal.names_to_remove(FoundImage("web:1", pulled | {"Descriptor": {}}), FIX, is_forced=True)
 
 
 @pytest.mark.parametrize(

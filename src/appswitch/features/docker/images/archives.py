@@ -24,7 +24,8 @@ def rewrite(chunks: Iterable[bytes], changes: FileChanges) -> Iterator[bytes]:
     source = io.BufferedReader(_ChunkReader(iter(chunks)), BUFFER_SIZE)
     by_path = {_absolute(path): change for path, change in changes.items()}
     try:
-        with tarfile.open(fileobj=source, mode="r|*", bufsize=BUFFER_SIZE, stream=True) as archive:
+        # With `stream`, which its type stub lacks, tarfile does not keep every member in memory.
+        with tarfile.open(None, "r|*", source, BUFFER_SIZE, stream=True) as archive:  # type: ignore[call-overload]
             while member := archive.next():
                 yield from _member(archive, member, by_path.get(_absolute(member.name)))
     except (tarfile.TarError, EOFError) as error:
@@ -36,7 +37,11 @@ def rewrite(chunks: Iterable[bytes], changes: FileChanges) -> Iterator[bytes]:
 
 def renaming(rename: _Rename) -> FileChanges:
     """Return the changes that rename the images in an archive of `docker save`, in each of its three indexes."""
-    indexes = {"manifest.json": _rename_manifest, "repositories": _rename_repositories, "index.json": _rename_index}
+    indexes: dict[str, Callable[[_Rename, Any], object]] = {
+        "manifest.json": _rename_manifest,
+        "repositories": _rename_repositories,
+        "index.json": _rename_index,
+    }
     return {path: partial(_change_json, path, partial(change, rename)) for path, change in indexes.items()}
 
 

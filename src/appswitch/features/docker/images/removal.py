@@ -30,7 +30,7 @@ def names_to_remove(found: FoundImage, tags: ImageTags, *, is_forced: bool) -> l
         return [found.name]
     if not allowed and not all(map(is_private, affected)):
         raise DockerError(
-            f"conflict: unable to delete {found.name}, because this copy has not made it, and no pull would bring it "
+            f"conflict: unable to delete {found.name}, because this copy has not made it, and a pull may not bring it "
             "back for the others: remove it in a plain terminal",
             409,
         )

@@ -165,17 +165,18 @@ class ImageRequest:
         self._relay(call)
 
     def _pull(self, call: ApiCall) -> None:
-        """Pull an image so that this copy sees it, and without moving a shared tag away from a built image."""
+        """Pull an image so that this copy sees it. A shared tag moves only if a pull has made it."""
         reference, tag = call.get("fromImage"), call.get("tag")
         name = f"{repository_of(reference)}:{tag}" if tag else familiar(reference)
         if ":" in tag or "@" in reference or name == repository_of(name):  # it is a digest, or all tags are meant
             self._relay(call)
             return
-        source = name
-        if views.is_built(shared := self._engine.inspect(IMAGES, name) or {}):
+        source, shared = name, self._engine.inspect(IMAGES, name)
+        if shared and not views.is_pulled(shared, name):
             digest = self._digest_in_registry(name, is_hidden=self._catalog.hides(shared))
-            source = f"{repository_of(name)}@{digest}"
-            call = call.with_parameter("fromImage", repository_of(name)).with_parameter("tag", digest)
+            if digest != shared["Id"]:  # in containerd's store, an image's ID is its digest
+                source = f"{repository_of(name)}@{digest}"
+                call = call.with_parameter("fromImage", repository_of(name)).with_parameter("tag", digest)
         with transfer.forward(self._exchange, self._engine, call) as reply:
             progress = self._progress_of_pull(transfer.lines(reply), source, name)
             self._exchange.stream_bytes(reply.headers, map(str.encode, progress), reply.sock)

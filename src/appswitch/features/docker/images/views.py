@@ -29,16 +29,21 @@ def is_built_by_compose(image: Document) -> bool:
 
 
 def is_built(image: Document) -> bool:
-    """Return whether an inspected image was built on this machine. Neither a pull nor a load sets LastTagTime."""
+    """Return whether an inspected image is known to have been built on this machine."""
+    if _is_from_registry(image):
+        return False
+    if "Descriptor" in image:
+        return is_built_by_compose(image) or bool(image.get("Parent") or (image.get("Identity") or {}).get("Build"))
+    # In the engine's own store, neither a pull nor a load sets this time.
     was_tagged = not (image.get("Metadata") or {}).get("LastTagTime", _NEVER).startswith(_NEVER)
     has_builder = bool(image.get("Parent")) or image.get("Comment") == _BUILDKIT_COMMENT
-    return is_built_by_compose(image) or (was_tagged and has_builder and not _is_from_registry(image))
+    return is_built_by_compose(image) or (was_tagged and has_builder)
 
 
 def is_pulled(image: Document, tag: str) -> bool:
-    """Return whether a pull would bring back a tag of an inspected image."""
+    """Return whether a pull is known to bring back a tag of an inspected image."""
     repositories = map(repository_of, image.get("RepoDigests") or ())
-    return repository_of(tag) in repositories and not is_built(image)
+    return repository_of(tag) in repositories and _is_from_registry(image)
 
 
 def own_tags(rows: Iterable[Document], tags: ImageTags) -> set[str]:
