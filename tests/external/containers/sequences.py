@@ -94,12 +94,30 @@ _CHOICES = {
         "docker network connect {network} {server}",
     ],
     "options": ["--stop-signal KILL {label} {mount} {joining} {publishing}"],
+    "call": [
+        "-X POST {api}/containers/{server}/start",
+        "-X POST {api}/containers/{container}/stop",
+        "-X POST {api}/containers/{job}/wait",
+        "-X POST '{api}/containers/{container}/rename?name='",
+        "-X POST '{api}/containers/{container}/resize?h=1&w=x'",
+        "-X DELETE {api}/networks/{network}",
+        "-X DELETE '{api}/volumes/{volume}?force=1'",
+        "-o /dev/null -I '{api}/containers/{container}/archive?path=/tmp'",
+        "-o /dev/null -0 {api}/containers/{container}/json",
+        "-o /dev/null '{api}/containers/json?limit=x'",
+        "-o /dev/null '{api}/volumes?filters=x'",
+        "-o /dev/null -H 'Content-Type: application/json' -d '{\"Name\":3}' {api}/volumes/create",
+        "{api}/libpod/_ping",
+        "http://docker/v9.99/containers/{container}/json",
+    ],
+    "api": ["http://docker", "http://docker/v1.41"],
     "force": ["", "-f"],
     "compose": ["docker-compose -p shop"],
 }
 _ROW = "--format '{{.Names}} {{.State}} {{.Ports}} {{.Networks}} {{.Label \"tier\"}}'"
 _EVENT = "--format '{{.Type}} {{.Action}} {{.Actor.ID}} {{index .Actor.Attributes \"name\"}}'"
 _IMAGES = f"docker images --format '{{{{.Repository}}}}:{{{{.Tag}}}}' '{TAGS}'"
+_CURL = "s=${DOCKER_HOST:-/run/docker.sock}; curl -s --unix-socket ${s#unix://} -w '%{response_code}'"
 _OPENING = [
     "docker network create {label} front",
     "docker volume create {label} data",
@@ -174,6 +192,10 @@ _COMMANDS = {
     "docker image inspect -f ok {tag} && docker save {same} | docker load": 0.5,
     "docker rmi {tag} 2>&1 | grep -v ^Deleted": 1,
     _IMAGES: 1,
+    f"{_CURL} {{call}}": 8,
+    "docker ps -a --no-trunc --format '{{.Names}} {{.Image}} {{.Mounts}} {{.Labels}}'": 1,
+    "docker diff {container}": 0.3,
+    "{compose} run --rm -T site sh -c 'ls /data; exit 5' 2>/dev/null": 0.5,
     "{compose} up -d": 1.5,
     "{compose} ps -q": 0.5,
     "{compose} exec -T site ls /files": 0.5,
@@ -199,7 +221,7 @@ def generate(seed: int, length: int, fixed: Sequence[str] = ()) -> list[str]:
             drawn.append(str(next(numbers)) if found[1] == "number" else expand(chance.choice(_CHOICES[found[1]])))
             return drawn[-1]
 
-        return re.sub(r"(?<!\{)\{([a-z_]+)\}", draw, template)
+        return re.sub(r"(?<![{%])\{([a-z_]+)\}", draw, template)
 
     middle = chance.choices(list(_COMMANDS), list(_COMMANDS.values()), k=length)
     return [" ".join(expand(template).split()) for template in (*_OPENING, *fixed, *middle, *_ENDING)]
