@@ -242,6 +242,7 @@ _VARYING = {
 _IGNORED_FIELDS = re.compile(
     r"""\.State\.Pid\ | \.GraphDriver\.
     | \.Mounts\[\]\.Mode\ =\ 'z?'  # an anonymous volume gets its label as a mount, whose default is z
+    | \.VolumesFrom\[\]  # it has the ID in place of the name
     | \.Aliases\[\]\ =\ '(web|store|web\.2|job|task)'  # in a worktree, the alias stands in for the plain name
     """,
     re.VERBOSE,

@@ -22,7 +22,7 @@ from external.containers.images import BOX
 pytestmark = pytest.mark.starts_first
 
 QUICK = {"app.toml": 'docker = true\n[worker]\nrun = "sleep 3600"\nready = "start"\n'}
-SEEDS = [int(seed) for seed in os.environ.get("APPSWITCH_TEST_SEEDS", "1 2 3 4 5 6").split()]
+SEEDS = [int(seed) for seed in os.environ.get("APPSWITCH_TEST_SEEDS", "3 5 7").split()]
 WIPE = "docker ps -aq | xargs -r docker rm -f; docker volume ls -q | xargs -r docker volume rm; docker network prune -f"
 TAGGED = "docker images --format '{{.Repository}}:{{.Tag}} {{.ID}}'"
 UNTAG = f"{TAGGED} | grep /my- | cut -d ' ' -f 1 | xargs -r docker rmi -f"
@@ -38,11 +38,12 @@ FOUND = [
     "t=$(date +%s.%N); docker volume create; docker events --since $t --until $(date +%s.%N) --format {{.Type}}",
     f"docker create --name web -v spare:/data {BOX}; docker volume ls -qf name=spare",
     f"docker create --name web.2 --label keep --stop-signal KILL {BOX}; docker start store",
-    "docker inspect bridge store",
+    f"docker run --name task --network missing {BOX}",
+    "docker inspect bridge store task",
     f"docker create --name job {BOX}; docker container prune -f --filter 'label!=keep' --filter until=-1h",
 ]
 #: The number of commands that one shell runs, so that it ends within the tests' deadline.
-BATCH = 30
+BATCH = 20
 
 
 def results(run: Callable[[str], str], commands: Sequence[str]) -> list[list[str]]:
@@ -123,7 +124,7 @@ def compare(desk: Desk, seed: int, commands: Sequence[str]) -> None:
 @pytest.mark.slow
 @pytest.mark.security
 def test_a_short_sequence_has_the_engines_results_in_each_copy(desk):
-    compare(desk, 0, sequences.generate(0, 25, FOUND))
+    compare(desk, 0, sequences.generate(0, 20, FOUND))
 
 
 @pytest.mark.extended

@@ -15,7 +15,8 @@ _LABEL, _NOT_LABEL = "label", "label!"
 #: The field of a listed port that each filter compares.
 PORT_FIELDS = {"publish": "PublicPort", "expose": "PrivatePort"}
 _PROJECT = f"{PROJECT_LABEL}="
-_ANONYMOUS_LABEL = "com.docker.volume.anonymous"
+#: Since Docker 23, the engine gives this label to a volume without a name.
+ANONYMOUS_LABEL = "com.docker.volume.anonymous"
 _TRUE = frozenset(("1", "t", "T", "true", "True", "TRUE"))
 #: The units of Go's durations, such as `1h30m`. Microseconds may also be written with the micro sign or a Greek mu.
 _SECONDS = {"ns": 1e-9, "us": 1e-6, "\u00b5s": 1e-6, "\u03bcs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3600}
@@ -120,7 +121,7 @@ def prune_selection(
         raise DockerError(f"with the filter {min(unknown)}, this prune cannot spare the other copies: leave it out")
     wanted, spared = list(filters.get(_LABEL, ())), filters.get(_NOT_LABEL)
     if kind == VOLUMES and not (takes_named_volumes or _TRUE.intersection(filters.get("all", ()))):
-        wanted.append(_ANONYMOUS_LABEL)
+        wanted.append(ANONYMOUS_LABEL)
     until = min((_moment(text, now) for text in filters.get("until", ())), default=None)
 
     def selects(row: Document) -> bool:

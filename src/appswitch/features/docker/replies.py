@@ -4,6 +4,7 @@ import posixpath
 from collections.abc import Callable
 
 from appswitch.features.docker import ports, socket_mounts, subnets
+from appswitch.features.docker.filters import ANONYMOUS_LABEL
 from appswitch.features.docker.images import views
 from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.names import (
@@ -106,7 +107,10 @@ def _show_container(container: Document, names: Names) -> None:
 
     _change(container, "Names", names.shown)
     host = container.get("HostConfig") or {}
-    _change(host, "NetworkMode", names.shown)
+    if isinstance(state := container.get("State"), dict):  # a listing has only a word
+        _change(state, "Error", names.shown_text)
+    for key in ("NetworkMode", "PidMode", "IpcMode"):  # each may be `container:NAME`
+        _change(host, key, names.shown_text)
     _change(host, "Binds", shown_bind)
     _change(host, "Links", shown_link)
     for mount in host.get("Mounts") or ():
@@ -133,7 +137,9 @@ def _hide_added_mounts(container: Document) -> None:
     host, volumes = container.get("HostConfig") or {}, (container.get("Config") or {}).get("Volumes") or ()
     added = [{"Type": "volume", "Target": posixpath.normpath(target)} for target in volumes]
     for mount in list(host.get("Mounts") or ()):
-        has_options = any((mount.get("VolumeOptions") or {}).values())
+        options = mount.get("VolumeOptions") or {}
+        has_labels = bool((options.get("Labels") or {}).keys() - {ANONYMOUS_LABEL})
+        has_options = has_labels or any(options[key] for key in options.keys() - {"Labels"})
         if not has_options and {key: mount[key] for key in mount.keys() - {"VolumeOptions"}} in added:
             host["Mounts"].remove(mount)
 
