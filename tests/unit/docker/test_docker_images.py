@@ -156,7 +156,7 @@ class StreamingEngine(DockerEngine):
                 report = {"aux": {"ImagesDeleted": None, "SpaceReclaimed": 0}}
                 return EngineReply(200, [(b"Content-Type", b"application/jsonl")], json.dumps(report).encode())
             case "images", "json":
-                document = [{"Id": ID, "RepoTags": [tags.real("web:1") for tags in (MAIN, FIX, OTHER)]}]
+                document = [{"Id": ID, "Created": 0, "RepoTags": [tags.real("web:1") for tags in (MAIN, FIX, OTHER)]}]
             case "images", name:
                 document = [{"Untagged": name}]
             case _:
@@ -166,7 +166,7 @@ class StreamingEngine(DockerEngine):
 
 @pytest.mark.parametrize("tags", [MAIN, FIX])
 def test_a_streamed_prune_reports_only_the_copys_tag(tags):
-    call = ApiCall("POST", "v1.56", ("images", "prune"), (("filters", '{"dangling": ["false"]}'),))
+    call = ApiCall("POST", "v1.56", ("images", "prune"), (("filters", '{"dangling": ["0"], "until": ["1h"]}'),))
     reply = removal.prune(ImageCatalog(StreamingEngine(""), tags), call)
     assert list(map(json.loads, reply.body.splitlines())) == [
         {"status": "untagged", "id": "web:1"},

@@ -136,7 +136,7 @@ def prune_selection(
 
 def _latest_creation(row: Document) -> float:
     """Return the latest time at which an object may have been created. A container's listing has whole seconds."""
-    created = row.get("Created") or row["CreatedAt"]
+    created = row["Created"] if "Created" in row else row["CreatedAt"]
     return created + 1 if isinstance(created, int) else datetime.fromisoformat(created).timestamp()
 
 

@@ -12,6 +12,12 @@ uploads = []
 class Registry(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
 
+    def handle(self):
+        if self.rfile.peek(1).startswith(b"\x16"):  # a client that tries TLS first needs this answer to go on without
+            self.wfile.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        else:
+            super().handle()
+
     def do_GET(self):
         if self.path == "/v2/":
             self.answer(200)
