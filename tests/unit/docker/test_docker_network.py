@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.features.docker import gateway_routes, names, ports, replies, socket_mounts
+from appswitch.features.docker import gateway_routes, names, ports, socket_mounts
 from appswitch.features.docker.creation import Creation
 from appswitch.features.docker.gateway_routes import GatewayRoute
 from appswitch.features.docker.names import GATEWAY_LABEL, Names
@@ -58,15 +58,6 @@ def test_udp_is_not_sent_to_a_containers_address_that_is_not_on_this_machine():
     container = {"Config": {"Labels": {}}, "HostConfig": {}, "NetworkSettings": settings}
     assert [each.target for each in ports.publications(container, lambda _: True)] == [("172.18.0.2", 53)]
     assert ports.publications(container, lambda _: False) == []
-
-
-@pytest.mark.parametrize(("version", "is_shown"), [("1.29.2", True), ("5.5.1", False)])
-def test_only_compose_1_is_shown_the_subnet_that_it_has_asked_for(version, is_shown):
-    asked = [{"Subnet": "10.9.0.0/24", "Gateway": "10.9.0.9"}]
-    network = {"Name": "net", "IPAM": {"Config": asked}, "Labels": {"com.docker.compose.version": version}}
-    creation_of(FIX).network(network)
-    assert network["IPAM"]["Config"] == []
-    assert replies.show("networks", network, FIX)["IPAM"]["Config"] == (asked if is_shown else [])
 
 
 def test_the_subnet_of_a_real_network_is_not_replaced():

@@ -94,7 +94,7 @@ class Creation:
             raise DockerError(
                 f"only one copy could have the subnet {fixed[0]} of a {body['Driver']} network: use a bridge network"
             )
-        body["Labels"][SUBNETS_LABEL] = json.dumps(configs)
+        body["Labels"][SUBNETS_LABEL] = " ".join(fixed)
         body["IPAM"]["Config"] = subnets.replaced(fixed, body["Name"])
         self.warnings.append(f"only one copy could have the fixed subnet {fixed[0]}, so this one gets another")
 

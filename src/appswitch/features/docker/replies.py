@@ -3,7 +3,7 @@
 import posixpath
 from collections.abc import Callable
 
-from appswitch.features.docker import ports, socket_mounts, subnets
+from appswitch.features.docker import ports, socket_mounts
 from appswitch.features.docker.filters import ANONYMOUS_LABEL
 from appswitch.features.docker.images import views
 from appswitch.features.docker.images.tags import ImageTags
@@ -32,7 +32,6 @@ def show(kind: str, document: Document, names: Names) -> Document:
         _show_container(document, names)
         views.show_container(document, ImageTags(names.owner))
     elif kind == NETWORKS:
-        subnets.show(document)
         for key, endpoint in list((document.get("Containers") or {}).items()):
             if endpoint["Name"].startswith(DOORWAY_PREFIX):
                 del document["Containers"][key]

@@ -1,16 +1,16 @@
-"""Replaces the fixed subnets of a separate copy's networks, because the engine gives each to one network. No I/O."""
+"""Replaces the fixed subnets of a separate copy's networks, because the engine gives each to one network. No I/O.
+
+Clients see the true subnets. Compose compares only a label with its file, so it does not create the network again.
+"""
 
 import hashlib
 import ipaddress
-import json
-from contextlib import suppress
 
 from appswitch.features.docker.names import SUBNETS_LABEL, labels_of
 from appswitch.features.docker.settings import Document
 
 #: The drivers whose networks exist only in Docker. The subnet of any other is that of a real network.
 VIRTUAL_DRIVERS = ("", "bridge", "overlay")
-_VERSION_LABEL = "com.docker.compose.version"
 
 
 def replaced(subnets: list[str], real_name: str) -> list[Document]:
@@ -26,14 +26,3 @@ def replaced(subnets: list[str], real_name: str) -> list[Document]:
 
 def is_replaced(network: Document) -> bool:
     return SUBNETS_LABEL in labels_of(network)
-
-
-def show(network: Document) -> None:
-    """Give a network of Compose 1 the subnets that it has asked for, because that version refuses any others.
-
-    Later versions compare a label, and all other clients need the true addresses.
-    """
-    labels = labels_of(network)
-    if is_replaced(network) and labels.get(_VERSION_LABEL, "").startswith("1."):
-        with suppress(ValueError):
-            network["IPAM"]["Config"] = json.loads(labels[SUBNETS_LABEL])
