@@ -6,6 +6,7 @@ import json
 import re
 import socket
 import threading
+from contextlib import nullcontext, suppress
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingUnixStreamServer
 from types import SimpleNamespace
@@ -15,7 +16,10 @@ import pytest
 from appswitch.features.docker import creation, endpoints, exchange, filters, names, shapes
 from appswitch.features.docker.creation import Creation
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
+from appswitch.features.docker.engine import DockerEngine
+from appswitch.features.docker.events import EventSelection
 from appswitch.features.docker.names import CONTAINERS, NETWORKS, OWNER_LABEL, PROJECT_LABEL, VOLUMES, Names
+from appswitch.features.docker.new_volumes import CreationTurns, NewVolumes
 from appswitch.features.docker.proxy import Proxy
 from appswitch.features.docker.settings import DockerError, DockerSettings
 
@@ -262,6 +266,44 @@ def test_single_objects_are_pruned_by_the_engines_rules(kind, given, row, is_rem
 def test_single_objects_are_not_pruned_by_an_unknown_filter():
     with pytest.raises(DockerError, match="the filter size"):
         filters.prune_selection({"size": ["1"]}, VOLUMES, 0, takes_named_volumes=True)
+
+
+@pytest.mark.security
+def test_the_main_copy_neither_prunes_nor_takes_a_volume_that_a_worktree_has_kept(copy):
+    kept = {"Name": "fix_data", "Labels": {PROJECT_LABEL: "fix"}}
+    answers = {(VOLUMES,): {"Volumes": [kept, {"Name": "old"}]}, (VOLUMES, "fix_data"): kept}
+    copy.become(kept_by_others=[f"{PROJECT_LABEL}=fix"])
+    copy.answer = lambda call: (200, answers.get(call.pieces, {}))
+    assert copy.request("POST", "/v1.41/volumes/prune") == (200, {"VolumesDeleted": ["old"], "SpaceReclaimed": 0})
+    assert copy.request("POST", "/volumes/create", {"Name": "fix_data"})[0] == 409
+
+
+@pytest.mark.security
+def test_a_failed_creation_removes_its_volumes_unless_another_may_use_them(copy):
+    copy.answer = lambda call: (201, {"Name": "data", "Driver": "local"})
+    engine, turns = DockerEngine(copy.path), CreationTurns()
+
+    def removals(meanwhile):
+        copy.calls.clear()
+        with suppress(DockerError), NewVolumes(engine, turns) as volumes:
+            volumes.add([{"Name": "data"}])
+            with meanwhile:
+                pass
+            raise DockerError("the name is in use")
+        return [call.target for call in copy.calls if call.method == "DELETE"]
+
+    assert removals(NewVolumes(engine, turns)) == []
+    assert removals(nullcontext()) == ["/volumes/data"]
+
+
+@pytest.mark.security
+def test_events_without_a_prefixed_name_go_to_the_objects_copy(copy):
+    copy.answer = lambda call: (200, {"Labels": {OWNER_LABEL: FIX.owner}})
+    for event in (
+        {"Type": "volume", "Actor": {"ID": "a" * 64}},
+        {"Type": "network", "Actor": {"Attributes": {"name": "bridge", "container": "1"}}},
+    ):
+        assert [EventSelection(DockerEngine(copy.path), each).show(event) for each in (FIX, MAIN)] == [event, None]
 
 
 def test_a_field_of_the_wrong_type_is_named_and_our_own_mistake_is_ours(copy, monkeypatch):
