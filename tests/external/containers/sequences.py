@@ -234,7 +234,7 @@ _VARYING = {
     r"\b[0-9a-f]{64}\b|\b[0-9a-f]{12}\b": "ID",
     r"\d{4}-\d\d-\d\dT[\d:.]+(Z|[-+][\d:]+)": "TIME",
     r"\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b": "MAC",
-    r"\b(172|192)\.\d+\.\d+\.\d+": "ADDRESS",
+    r"\b(172|192)\.\d+\.\d+\.\d+(/\d+)?": "ADDRESS",  # the engine's pools have subnets of two sizes
     r"(?m)^WARNING: appswitch: .*\n?": "",
     r"(?m)^.*error waiting for container: context canceled.*\n?": "",  # the client may exit before it logs this
 }
@@ -243,6 +243,7 @@ _IGNORED_FIELDS = re.compile(
     r"""\.State\.Pid\ | \.GraphDriver\.
     | \.Mounts\[\]\.Mode\ =\ 'z?'  # an anonymous volume gets its label as a mount, whose default is z
     | \.VolumesFrom\[\]  # it has the ID in place of the name
+    | \.IPPrefixLen
     | \.Aliases\[\]\ =\ '(web|store|web\.2|job|task)'  # in a worktree, the alias stands in for the plain name
     """,
     re.VERBOSE,

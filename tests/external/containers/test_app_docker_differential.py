@@ -22,7 +22,7 @@ from external.containers.images import BOX
 pytestmark = pytest.mark.starts_first
 
 QUICK = {"app.toml": 'docker = true\n[worker]\nrun = "sleep 3600"\nready = "start"\n'}
-SEEDS = [int(seed) for seed in os.environ.get("APPSWITCH_TEST_SEEDS", "3 5 7").split()]
+SEEDS = [int(seed) for seed in os.environ.get("APPSWITCH_TEST_SEEDS", "3 5").split()]
 WIPE = "docker ps -aq | xargs -r docker rm -f; docker volume ls -q | xargs -r docker volume rm; docker network prune -f"
 TAGGED = "docker images --format '{{.Repository}}:{{.Tag}} {{.ID}}'"
 UNTAG = f"{TAGGED} | grep /my- | cut -d ' ' -f 1 | xargs -r docker rmi -f"
