@@ -28,7 +28,9 @@ from appswitch.features.apps.supervisor.part_hosts import PartHosts
 from appswitch.features.containers import install
 from appswitch.features.containers.engines import saved_labels
 from appswitch.features.containers.supervisor import local_services
-from appswitch.features.docker import names, usage
+from appswitch.features.docker import names, socket_mounts, subnets, usage
+from appswitch.features.docker.gateway_routes import GatewayRoute
+from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.link import RunningContainer
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.features.sandbox.launch.lasting_home import LastingHome
@@ -370,6 +372,35 @@ def test_a_record_and_settings(tmp_path: Path) -> None:
     values = RepositoryValues((5432,), False, {"web": SharedCommand(("serve",), ("/srv/shop",))})
     RepositorySettings(tmp_path, [str(tmp_path)]).update(lambda _: values)
     assert RepositorySettings(tmp_path, [str(tmp_path)]).read() == values
+
+    before = records.read(record.path)
+    for path in (record.path, *tmp_path.glob("repositories/*.json")):  # the first files lack the optional keys
+        fields = json.loads(path.read_bytes())
+        path.write_text(
+            json.dumps({key: fields[key] for key in fields.keys() - {"docker_kept", "needs_setup", "setups"}})
+        )
+    assert records.read(record.path) == before
+    assert RepositorySettings(tmp_path, [str(tmp_path)]).read() == values
+
+
+@opens_unreleased("its private image tags", "its long names")
+def test_the_names_of_a_copys_tags_and_long_named_objects() -> None:
+    owner, long_name = "fix-0123456789ab", "n" * 60
+    tag = f"{owner}.appswitch.invalid/registry.example.port-5000/web:1"
+    assert ImageTags(owner).shown(tag) == "registry.example:5000/web:1"
+    assert ImageTags(owner).real("registry.example:5000/web:1") == tag
+    assert f"{owner}.{long_name}" in names.Names(owner).real_forms(long_name)
+    assert names.Names(owner).shown(f"{owner}.{long_name}") == long_name
+
+
+@opens_unreleased("its label of subnets", "its label of a socket", "its label of a doorway")
+def test_the_labels_of_what_a_copy_has_replaced() -> None:
+    assert subnets.is_replaced({"Labels": {"appswitch-app.subnets": "10.9.0.0/24"}})
+    labels = {"appswitch-app.socket": "/run/docker.sock", "appswitch-app.gateway": "bridge 172.17.255.9 doorway"}
+    container = {"Labels": labels, "Mounts": [{"Source": "/state/docker/a.copy.sock"}]}
+    socket_mounts.show(container)
+    assert container["Mounts"] == [{"Source": "/run/docker.sock"}]
+    assert GatewayRoute.of(container) == ("bridge", "172.17.255.9", True)
 
 
 @opens_unreleased("a copy's link to TMPDIR")
