@@ -106,7 +106,7 @@ class Desk:
         Place(self, self.home).sh(f"mkdir -p {parent}/{name}")
         main = Place(self, parent / name)
         main.write(files)
-        main.sh(f"git init -q -b main; git add .; {_GIT} commit -qm first")
+        main.sh(f"git init -q -b main; git add .; {_GIT} commit -qm {parent.name}")  # equal commits would make clones
         return main
 
     def real(self, kind: str = "container") -> set[str]:
