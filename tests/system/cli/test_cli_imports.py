@@ -67,7 +67,7 @@ def test_piped_tables_load_no_rich(switch):
 @pytest.mark.security
 def test_whatever_may_start_a_switch_a_runner_or_a_program_imports_eagerly():
     starters = ("run", "up", "daemon", "doctor", "forward", "kubernetes")
-    only_print = ("ps", "logs", "config")
+    only_print = ("ps", "logs", "config", "env")
     lines = [*starters, *(f"app {name}" for name in load("app").subcommands if name not in only_print)]
     lines += ["run ps", "run server --help", "run -- -h", "app run server -h", "app exec web sh -h", "app --as ps up"]
     assert [line for line in lines if lazy_imports.are_safe(line.split())] == []

@@ -33,7 +33,7 @@ from appswitch.linux.events.event_loop import EventLoop
 _ENGINE_PATIENCE = 3.0
 
 
-class SocketState(Enum):
+class ServingState(Enum):
     """What happens to the clients of the socket.
 
     CLOSED  -> IDLE     the first plan has arrived
@@ -65,7 +65,7 @@ class CopyDocker:
     ) -> None:
         self._loop, self._run_dir, self._plan, self.settings = loop, run_dir, plan, settings
         self._stopper, self._report, self._observe, self._on_change = stopper, report, observe, on_change
-        self._state = SocketState.CLOSED
+        self._state = ServingState.CLOSED
         self._listener: socket.socket | None = None
         self._proxy: DockerProxy | None = None
         self._engine = EngineWatch(loop, settings.engine, self._on_engine)
@@ -83,7 +83,7 @@ class CopyDocker:
         """Whether the ports of the containers that exist are on the copy's localhost, so that parts may start."""
         if self._proxy:
             return self._proxy.is_ready
-        return self._state is not SocketState.CLOSED and time.monotonic() >= self._patient_until
+        return self._state is not ServingState.CLOSED and time.monotonic() >= self._patient_until
 
     @property
     def failure(self) -> str:
@@ -107,14 +107,14 @@ class CopyDocker:
 
     def update(self, shell: Mapping[str, str], is_switch_down: Callable[[], bool]) -> float | None:
         """Do what is due. Return the time at which the next call is, if any."""
-        if self._state is SocketState.CLOSED:
+        if self._state is ServingState.CLOSED:
             self._open(shell)
         if self._has_news:
             self._has_news = False
             self._renew_covers()
-            if self._state is SocketState.WAKING:
+            if self._state is ServingState.WAKING:
                 self._serve_clients()
-            elif self._state is SocketState.IDLE:
+            elif self._state is ServingState.IDLE:
                 self._look_for_containers()
         if self._proxy:
             return self._proxy.update(shell, is_switch_down)
@@ -131,7 +131,7 @@ class CopyDocker:
             docker_status.remove(self.settings)
 
     def _open(self, shell: Mapping[str, str]) -> None:
-        self._state = SocketState.IDLE
+        self._state = ServingState.IDLE
         try:
             self._listener = docker_socket.listen(self.settings.socket)
             docker_status.write(DockerStatus(self.settings, has_proxy=False))
@@ -154,14 +154,14 @@ class CopyDocker:
             docker_socket.refuse_waiting(self._loop, self._listener, self.settings.refusal)
             return
         self._loop.forget(self._listener.fileno())
-        self._state = SocketState.WAKING
+        self._state = ServingState.WAKING
         self._engine.connect(wake=True)
         self._on_engine()
 
     def _serve_clients(self) -> None:
         assert self._listener is not None
         if reason := self._engine.problem or (self._start_proxy() if self._engine.is_up else ""):
-            self._state, self._patient_until = SocketState.IDLE, 0.0
+            self._state, self._patient_until = ServingState.IDLE, 0.0
             self._loop.on_readable(self._listener.fileno(), self._on_client)
             docker_socket.refuse_waiting(self._loop, self._listener, reason)
 
@@ -194,7 +194,7 @@ class CopyDocker:
             self._warn(str(error))
             return str(error)
         self.settings = self.settings._replace(is_expected=True)
-        self._state = SocketState.SERVED
+        self._state = ServingState.SERVED
         self._loop.forget(self._listener.fileno())
         self._proxy = DockerProxy(
             self._loop,

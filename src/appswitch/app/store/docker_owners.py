@@ -22,7 +22,7 @@ from appswitch.features.docker.settings import DockerSettings, Document
 _SERVICE_LABEL = "com.docker.compose.service"
 
 
-class Settlement(NamedTuple):
+class SettledNames(NamedTuple):
     """A copy's settings, and what its user must be told once, or ""."""
 
     settings: DockerSettings
@@ -35,12 +35,12 @@ def presumed(registry: CopyRegistry, record: CopyRecord, socket: str, engine: st
     return _with_names(DockerSettings(socket, engine, "", str(root), record=str(record.path)), registry, record)
 
 
-def settle(registry: CopyRegistry, settings: DockerSettings) -> Settlement:
+def settle(registry: CopyRegistry, settings: DockerSettings) -> SettledNames:
     """Store whose names the copy with these presumed settings has. Raises SwitchError."""
     record = registry.at(Path(settings.record))
     if record.docker_kept is not None:
         record = registry.use_docker(record, settings.engine, record.docker_kept)
-        return Settlement(_with_names(settings, registry, record))
+        return SettledNames(_with_names(settings, registry, record))
     contexts.check_engine(settings.engine)
     engine = DockerEngine(settings.engine, contexts.TIMEOUT)
     rows = {kind: engine.list(kind) for kind in (CONTAINERS, VOLUMES)}
@@ -61,7 +61,7 @@ def settle(registry: CopyRegistry, settings: DockerSettings) -> Settlement:
     record = registry.use_docker(record, settings.engine, kept, needs_prefix=has_prefix)
     settled = _with_names(settings, registry, record)
     is_told = has_prefix and (is_new or settled.owner != settings.owner)
-    return Settlement(settled, _notice(record) if is_told else "")
+    return SettledNames(settled, _notice(record) if is_told else "")
 
 
 def _with_names(settings: DockerSettings, registry: CopyRegistry, record: CopyRecord) -> DockerSettings:

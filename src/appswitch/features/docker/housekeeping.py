@@ -22,7 +22,7 @@ _MAX_PARALLEL_STOPS = 32
 _RUNNING_STATES = ("running", "paused", "restarting")
 
 
-class Survey(NamedTuple):
+class ContainerSurvey(NamedTuple):
     has_containers: bool
     other_ports: set[int]  # the fixed ports of the machine that containers have published
 
@@ -70,9 +70,9 @@ def remove(engine_path: str, objects: dict[str, list[Document]]) -> None:
                 reply.json()
 
 
-def survey(settings: DockerSettings) -> Survey:
+def survey(settings: DockerSettings) -> ContainerSurvey:
     """Look at all containers for a copy whose proxy does not run."""
     rows, known = DockerEngine(settings.engine, contexts.BRIEF_TIMEOUT).list(CONTAINERS), usage.read(settings)
     is_own = (known.is_own(row, settings) or usage.is_from_checkout(row, settings.root) for row in rows)
     ports = {port.get("PublicPort") or 0 for row in rows for port in row.get("Ports") or ()}
-    return Survey(any(is_own), {port for port in ports if 0 < port < FIRST_EPHEMERAL_PORT})
+    return ContainerSurvey(any(is_own), {port for port in ports if 0 < port < FIRST_EPHEMERAL_PORT})
