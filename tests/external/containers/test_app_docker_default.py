@@ -138,7 +138,8 @@ def test_a_terminal_with_the_copys_variables_acts_on_that_copy(desk):
     assert (
         fix.sh(f"{hook}; cd {main.path}; {main.run_line('docker volume ls -q >seen')} 2>/dev/null; cat seen") == "main"
     )
-    assert json.loads(fix.sh("appswitch app env -o json"))["DOCKER_HOST"] == fix.inside("echo $DOCKER_HOST")
+    socket = json.loads(fix.sh("appswitch app env -o json"))["DOCKER_HOST"].removeprefix("unix://")
+    fix.inside(f"test {socket} -ef ${{DOCKER_HOST#unix://}}")
     assert "migrations under `appswitch app run`" in fix.sh("appswitch app env")
 
     fix.up("--no-docker")

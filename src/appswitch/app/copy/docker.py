@@ -94,12 +94,21 @@ def unserved(copy: Copy, plan: Plan, state: StateDir) -> Plan:
     return plan._replace(docker=settings)
 
 
-def is_separated(copy: Copy, state: StateDir) -> bool:
-    """Return whether a copy has its own Docker whenever it is up on one host. This loads none of its files."""
+def terminal_socket(copy: Copy, state: StateDir) -> str | None:
+    """Return the socket for a plain terminal, if the copy has its own Docker whenever it is up on one host.
+
+    This loads none of its files. Raises SwitchError.
+    """
     is_confined = copy.copies.confinements.confined_folder(copy.file.parent) is not None
     if is_confined or _remembered(copy) is False or not contexts.is_installed(planning.environment()):
-        return False
-    return _settings(copy, _record_of(copy, state), state, {}) is not None
+        return None
+    if (settings := _settings(copy, _record_of(copy, state), state, {})) is None:
+        return None
+    docker_status.check_address(state)
+    if (status := docker_status.read(state)) and status.settings.root == settings.root:
+        with suppress(OSError):  # a runner of the previous release has made no link
+            docker_status.link_for_terminal(settings)
+    return docker_status.terminal_path(settings)
 
 
 def remember(copy: Copy, plan: Plan) -> None:

@@ -138,6 +138,10 @@ class CopyDocker:
         except OSError as error:  # the programs then reach no engine
             self._warn(f"Docker fails in this copy, because {self.settings.socket} cannot be made ({error.strerror})")
             return
+        try:
+            docker_status.link_for_terminal(self.settings)
+        except OSError as error:
+            self._warn(f"Docker fails under `appswitch app env`, because no link can be made ({error.strerror})")
         docker_covers.create_locks(docker_programs.lock_covers(self.settings, shell))
         self._loop.on_readable(self._listener.fileno(), self._on_client)
         if not self.settings.refusal:

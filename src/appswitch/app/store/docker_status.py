@@ -29,7 +29,26 @@ class DockerStatus(NamedTuple):
 
 def socket_path(copy: StateDir) -> str:
     """Return the path of a copy's socket. It is not in the copy's directory, because clients need a short one."""
-    return f"{copy.home}/{DOCKER}/{hashlib.sha256(os.fsencode(copy.path)).hexdigest()[:12]}{SOCKET_SUFFIX}"
+    return f"{copy.home}/{DOCKER}/{_socket_name(copy.path)}"
+
+
+def terminal_path(settings: DockerSettings) -> str:
+    """Return the socket's path for a plain terminal, which belongs to one checkout.
+
+    `socket_path` depends on the copy's name alone, so another checkout may have it while this copy is down.
+    """
+    return f"{os.path.dirname(settings.socket)}/{_socket_name(f'{settings.socket}:{settings.root}')}"
+
+
+def link_for_terminal(settings: DockerSettings) -> None:
+    """Give the socket its `terminal_path`. A hard link cannot lead to a later copy's socket. Raises OSError."""
+    path = terminal_path(settings)
+    with suppress(FileNotFoundError):
+        if os.path.samefile(path, settings.socket):
+            return
+        os.unlink(path)
+    with suppress(FileExistsError):  # another process has just done it
+        os.link(settings.socket, path)
 
 
 def check_address(copy: StateDir) -> None:
@@ -63,9 +82,13 @@ def write(status: DockerStatus) -> None:
 def remove(settings: DockerSettings) -> None:
     """Remove the file, the socket and Compose's locks."""
     shutil.rmtree(settings.lock_folder, ignore_errors=True)
-    for path in (_path(settings.socket), settings.socket):
+    for path in (_path(settings.socket), terminal_path(settings), settings.socket):
         with suppress(OSError):
             os.unlink(path)
+
+
+def _socket_name(key: str | os.PathLike[str]) -> str:
+    return hashlib.sha256(os.fsencode(key)).hexdigest()[:12] + SOCKET_SUFFIX
 
 
 def _path(socket: str) -> str:

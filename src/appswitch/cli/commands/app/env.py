@@ -7,7 +7,6 @@ import shlex
 from appswitch.app.copy import docker, planning
 from appswitch.app.copy.locate import Locator
 from appswitch.app.plan import APP_VARIABLE
-from appswitch.app.store import docker_status
 from appswitch.cli.commands.app import arguments
 from appswitch.cli.main import print_status
 from appswitch.cli.parsing.options import Values
@@ -20,10 +19,7 @@ def env(values: Values, _: list[str]) -> int:
     """Print the variables, whether the copy is up or not. None comes from the project's files."""
     locator = Locator(arguments.parse_selection(values))
     run = locator.run()
-    socket = None
-    if docker.is_separated(locator.copy_of(run), run.state):
-        docker_status.check_address(run.state)
-        socket = docker_status.socket_path(run.state)
+    socket = docker.terminal_socket(locator.copy_of(run), run.state)
     variables = {APP_VARIABLE: run.name} | shell_variables.for_terminal(os.environ, planning.environment(), socket)
     if values.one("--output") == "json":
         print(json.dumps(variables))
