@@ -244,6 +244,7 @@ _IGNORED_FIELDS = re.compile(
     | \.Mounts\[\]\.Mode\ =\ 'z?'  # an anonymous volume gets its label as a mount, whose default is z
     | \.VolumesFrom\[\]  # it has the ID in place of the name
     | \.IPPrefixLen
+    | \.NetworkSettings\.Gateway\   # it is empty where the ports there are not the copy's
     | \.Aliases\[\]\ =\ '(web|store|web\.2|job|task)'  # in a worktree, the alias stands in for the plain name
     """,
     re.VERBOSE,

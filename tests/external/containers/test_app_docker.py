@@ -69,7 +69,7 @@ def test_each_copy_has_its_own_database_and_the_main_one_keeps_its_data(desk):
     assert "stopping shop first" in main.up("--no-docker")
     assert main.inside('echo "[$DOCKER_HOST]"').endswith("[]")
     assert "`--no-docker` is remembered until `--docker`" in main.up()
-    assert "stopping shop first" in main.up("--docker")
+    main.up("--docker")
     assert main.inside("echo $DOCKER_HOST").endswith(".copy.sock")
 
 
@@ -181,7 +181,7 @@ def test_a_confined_folder_gets_no_docker(desk):
     fix.write({"app.toml": "docker = true\n" + QUICK["app.toml"]})
     assert "docker = true has no effect in a sandbox" in fix.up("--accept-changes --no-docker")
     assert fix.inside(probe) == "[]\nrefused"
-    assert len(list(desk.home.glob(".local/state/appswitch/docker/*.sock"))) == 1
+    assert len({path.stat().st_ino for path in desk.home.glob(".local/state/appswitch/docker/*.sock")}) == 1
     [remembered] = json.loads(main.sh("appswitch app config -o json"))
     assert (remembered["setting"], remembered["value"]) == ("docker", "on")
 

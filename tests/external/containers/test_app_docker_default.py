@@ -150,14 +150,18 @@ def test_a_terminal_with_the_copys_variables_acts_on_that_copy(desk):
 def test_a_worktree_is_not_sent_to_the_main_folders_database(desk):
     main = desk.project(QUICK)
     fix = main.worktree()
-    main.sh(f"docker run -d -p 5432:80 {BOX} {IDLE}; busybox httpd -p 127.0.0.1:5433")
+    main.sh(f"docker run -d -p 5432:80 -p 54322:80 {BOX} {IDLE}; busybox httpd -p 127.0.0.1:5433")
     fix.up()
     call = "curl -s localhost:{} || sleep 1".format
-    database, other = fix.inside(call(5432)), fix.inside(call(5433))
+    database, other = fix.inside(f"{call(5432)}; {call(54322)}"), fix.inside(call(5433))
     main.sh("kill $(pgrep -xf 'busybox httpd -p 127.0.0.1:5433')")
-    assert "may be the main folder's container" in database
+    assert database.count("may be the main folder's container") == 2
     assert "--host-ports" not in database
     assert "--host-ports 5433`" in other
+
+    # tox-docker connects to this address, or to localhost if it is empty.
+    gateway = "docker inspect -f '[{{.NetworkSettings.Gateway}}]' $(docker run -d -p %d:80 $BOX sleep 60)"
+    assert (main.sh(gateway % 5434), fix.inside(gateway % 5432)) == ("[172.17.0.1]", "[]")
 
 
 @pytest.mark.extended

@@ -126,6 +126,12 @@ def test_a_fixed_subnet_is_replaced_and_only_a_fixed_address_is_refused(desk):
     for copy in (main, fix):
         copy.inside("docker network create --ipv6 --subnet fd00:1::/64 --subnet 10.9.0.0/24 both")
 
+    show = "docker network inspect -f '{{(index .IPAM.Config 0).Subnet}}' next"
+    subnet = main.sh(f"docker network create next >/dev/null; {show}; docker network rm next >/dev/null")
+    for copy in (fix, main):  # the engine would give the worktree just that one
+        copy.inside(f"docker network create --subnet {subnet} first")
+    assert not [name for name in desk.real("network") if "placeholder" in name]
+
 
 @pytest.mark.extended
 def test_only_one_of_several_containers_that_start_at_once_gets_a_port(desk):

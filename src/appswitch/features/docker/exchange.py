@@ -295,8 +295,8 @@ def _changed_error(body: bytes, change_message: Callable[[str], str]) -> Documen
     """Return an error of the engine with a changed message, or None if the body has another form."""
     with suppress(ValueError):
         match json.loads(body):
-            case {"message": str(message), **others}:
-                return {"message": change_message(message), **others}
+            case {"message": str(message)} as error:
+                return dict(error, message=change_message(message))
     return None
 
 

@@ -12,11 +12,13 @@ from appswitch.features.docker.images import catalog
 from appswitch.features.docker.names import (
     CONTAINERS,
     KINDS,
+    OWNER_LABEL,
     Names,
+    is_main,
+    labels_of,
     name_of,
 )
 from appswitch.features.docker.settings import DockerSettings, Document
-from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 
 _MAX_PARALLEL_STOPS = 32
 _RUNNING_STATES = ("running", "paused", "restarting")
@@ -24,7 +26,7 @@ _RUNNING_STATES = ("running", "paused", "restarting")
 
 class ContainerSurvey(NamedTuple):
     has_containers: bool
-    other_ports: set[int]  # the fixed ports of the machine that containers have published
+    other_ports: set[int]  # the ports of the machine that containers with plain names have published
 
 
 def stop_containers(settings: DockerSettings, timeout: float | None) -> list[str]:
@@ -74,5 +76,6 @@ def survey(settings: DockerSettings) -> ContainerSurvey:
     """Look at all containers for a copy whose proxy does not run."""
     rows, known = DockerEngine(settings.engine, contexts.BRIEF_TIMEOUT).list(CONTAINERS), usage.read(settings)
     is_own = (known.is_own(row, settings) or usage.is_from_checkout(row, settings.root) for row in rows)
-    ports = {port.get("PublicPort") or 0 for row in rows for port in row.get("Ports") or ()}
-    return ContainerSurvey(any(is_own), {port for port in ports if 0 < port < FIRST_EPHEMERAL_PORT})
+    plain = (row for row in rows if is_main(owner := labels_of(row).get(OWNER_LABEL, "")) or not owner)
+    ports = {port.get("PublicPort") or 0 for row in plain for port in row.get("Ports") or ()}
+    return ContainerSurvey(any(is_own), ports - {0})

@@ -6,11 +6,12 @@ import socket
 import time
 from collections import deque
 from collections.abc import Callable, Collection
+from contextlib import ExitStack
 from functools import partial
 
 import h11
 
-from appswitch.features.docker import endpoints, filters, references, replies, shapes
+from appswitch.features.docker import endpoints, filters, references, replies, shapes, subnets
 from appswitch.features.docker.creation import Creation, field
 from appswitch.features.docker.endpoints import ApiCall, ProxyAction
 from appswitch.features.docker.engine import DockerEngine, EngineReply
@@ -248,9 +249,12 @@ class _Request:
     def _create(self, call: ApiCall) -> None:
         body, creation = self._exchange.read_body(), Creation(self._proxy.settings, self)
         shapes.check(body, shapes.CREATIONS[call.kind])
-        with NewVolumes(self._engine, self._proxy.creations) as new_volumes:
+        with NewVolumes(self._engine, self._proxy.creations) as new_volumes, ExitStack() as stack:
             call = self._rewrite_creation(call, body, creation)
             new_volumes.add(creation.new_volumes)
+            for network in subnets.placeholders(body["Labels"], self._names) if call.kind == NETWORKS else ():
+                if self._engine.request(call, network).is_ok:  # otherwise another network has the subnet
+                    stack.callback(self._engine.request, ApiCall("DELETE", "", (NETWORKS, network["Name"])))
             reply = self._engine.request(call, body)
             document = reply.json()
         for warning in creation.warnings:

@@ -150,6 +150,9 @@ def _show_ports(container: Document) -> None:
         container["Ports"] = [shown for row in container.get("Ports") or () for shown in _shown_rows(row, moved)]
         return
     container["HostConfig"]["PortBindings"] = (container["HostConfig"].get("PortBindings") or {}) | moved
+    if container["NetworkSettings"].get("Gateway"):
+        # tox-docker would connect to this address of the machine, where the ports are those of the main folder.
+        container["NetworkSettings"]["Gateway"] = ""
     current = container["NetworkSettings"].get("Ports") or {}
     for inner in (each for each in moved if current.get(each)):
         shown = ports.shown_bindings(moved[inner], int(current[inner][0]["HostPort"]))

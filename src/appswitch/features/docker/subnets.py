@@ -5,8 +5,10 @@ Clients see the true subnets. Compose compares only a label with its file, so it
 
 import hashlib
 import ipaddress
+import secrets
+from collections.abc import Mapping
 
-from appswitch.features.docker.names import SUBNETS_LABEL, labels_of
+from appswitch.features.docker.names import SUBNETS_LABEL, Names, labels_of
 from appswitch.features.docker.settings import Document
 
 #: The drivers whose networks exist only in Docker. The subnet of any other is that of a real network.
@@ -22,6 +24,22 @@ def replaced(subnets: list[str], real_name: str) -> list[Document]:
         return []
     address = b"\xfd" + hashlib.sha256(real_name.encode()).digest()[:7] + bytes(8)
     return [{"Subnet": f"{ipaddress.IPv6Address(address)}/64"}]
+
+
+def placeholders(labels: Mapping[str, str], names: Names) -> list[Document]:
+    """Return the networks that hold a new network's fixed IPv4 subnets while the engine chooses their replacement.
+
+    It could otherwise choose one of them, and the main folder's network would then fail.
+    """
+    return [
+        {
+            "Name": names.real_in_dns(f"placeholder-{secrets.token_hex(4)}"),
+            "IPAM": {"Config": [{"Subnet": subnet}]},
+            "Labels": names.real_labels(None),
+        }
+        for subnet in labels.get(SUBNETS_LABEL, "").split()
+        if ":" not in subnet
+    ]
 
 
 def is_replaced(network: Document) -> bool:

@@ -95,9 +95,10 @@ def file_digests(tags: Tags) -> set[str]:
     return {value for key, value in tags if key == FILE}
 
 
-def may_be_another_copys(tags: Tags, port: int) -> bool:
-    """Return whether a port of the machine may lead a program to the container of another copy."""
-    return not {ALL_PORTS, str(port)}.isdisjoint(dict(tags).get(OTHERS_PORTS, "").split("."))
+def may_be_another_copys(tags: Tags, port: int | None) -> bool:
+    """Return whether a port of the machine, or for None any, may lead a program to the container of another copy."""
+    listed = dict(tags).get(OTHERS_PORTS, "")
+    return bool(listed) and (port is None or listed == ALL_PORTS or str(port) in listed.split("."))
 
 
 def from_different_files(one: Tags, other: Tags) -> bool:

@@ -29,7 +29,8 @@ SWITCH = "switch"
 _NOT_BY_GATEWAY = Deny("--egress gateway does not lead to this machine's localhost", OUTSIDE, outside=True)
 _MAY_BE_MAIN_FOLDERS = (
     "this machine listens there, but that may be the main folder's container, and the copy has a localhost of its own: "
-    "start this copy's container, as with `appswitch app run -- docker compose up -d`"
+    "start this copy's container, as with `appswitch app run -- docker compose up -d` (for a server that all "
+    "copies may share, see docs/guides/apps.md#host-ports)"
 )
 
 
@@ -76,7 +77,8 @@ def _explain(caller: Caller, allowed: HostPorts, to: MachinePort, also_refused: 
     """Return the refusal of a port at which the machine listens."""
     is_copy = bool(app_tags.file_digests(caller.identity.tags))
     tags = caller.identity.tags
-    is_others = to.port < FIRST_EPHEMERAL_PORT and app_tags.may_be_another_copys(tags, to.port)
+    # For a port that may change, the advice would be to open all ports.
+    is_others = app_tags.may_be_another_copys(tags, to.port if to.port < FIRST_EPHEMERAL_PORT else None)
     if to.binder:
         reason = f"{to.binder} has bound that port, so this machine's own server does not replace it"
         if is_copy and not is_others:
