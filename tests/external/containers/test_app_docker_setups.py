@@ -329,6 +329,7 @@ def test_a_context_chooses_the_engine_and_podman_is_refused(desk):
     storage = "--root /run/podman-data --storage-driver vfs --cgroup-manager cgroupfs --events-backend none"
     desk.machine.sh(f"podman {storage} system service -t 120 unix://{folder}/podman.sock &>podman.out &")
     desk.machine.until(f"chmod 666 {folder}/podman.sock")
+    main = desk.project({"app.toml": WORKER}, "blog")
     podman = f"export DOCKER_HOST=unix://{folder}/podman.sock; appswitch app"
     assert main.sh(f"{podman} run -- printenv DOCKER_HOST").splitlines().count(f"unix://{folder}/podman.sock") == 1
     refusal = main.worktree().refusal(f"{podman} run -- env -u DOCKER_HOST docker -H unix://{folder}/podman.sock ps")
