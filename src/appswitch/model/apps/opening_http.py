@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from appswitch.model.address import is_any, is_loopback, pack
 from appswitch.model.apps.opening import Url
+from appswitch.model.apps.url_names import SUFFIX
 
 #: The Host header must end within this many bytes.
 MAX_HEAD = 32 * 1024
@@ -93,6 +94,8 @@ def begins_request(data: bytes) -> bool:
 
 def is_plain(host: str) -> bool:
     """Return whether `host` means this machine without naming a program, as in the URLs that servers print."""
+    if host.endswith(SUFFIX):  # this spares each request to a URL the exceptions below
+        return False
     try:
         return host == "localhost" or is_loopback(address := pack(host.strip("[]"))) or is_any(address)
     except ValueError:

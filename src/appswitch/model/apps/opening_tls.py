@@ -15,7 +15,9 @@ _MALFORMED = "The TLS ClientHello is malformed."
 
 def begins_hello(data: bytes) -> bool:
     """Return whether `data` is, or may become, a ClientHello."""
-    return bool(data) and all(wanted in (0, byte) for wanted, byte in zip(_HELLO_START, data, strict=False))
+    if not data.startswith(_HELLO_START[:1]):
+        return False
+    return all(wanted in (0, byte) for wanted, byte in zip(_HELLO_START, data, strict=False))
 
 
 def host_of(data: bytes) -> str | None:

@@ -227,12 +227,14 @@ class OpenedPorts(WorkerExtension):
             self._close(client)
 
     def _leave(self, client: OpenedClient) -> None:
-        for stage in (self._reading, self._queued):
-            stage.pop(client, None)
+        self._queued.pop(client, None)
+        self._folders.cancel(client)
+        if client not in self._reading:  # only that stage has timers, a watch and a stand-in
+            return
+        del self._reading[client]
         self._events.cancel(client.timer)
         self._events.cancel(client.pause_timer)
         self._events.unwatch(client.sock, client.handle)
-        self._folders.cancel(client)
         self._drop_stand_in(client)
 
     def _close(self, client: OpenedClient) -> None:

@@ -40,6 +40,12 @@ class OpenedService(NamedTuple):
         return OpenedService(self.name, targets)
 
 
+class _NamedResult(NamedTuple):
+    host: str
+    users: list[int | None]  # the client's user, if the result depends on that
+    service: OpenedService
+
+
 class OpenedTargets:
     """A view of the service table, which is cached until the focus or a program with such a port changes."""
 
@@ -59,6 +65,8 @@ class OpenedTargets:
         self._folders = FolderRoutes(FocusState())
         #: The programs of each copy by name, with a port that is still to be filled in.
         self._members: dict[CopyKey, dict[str, list[_Target]]] = {}
+        #: The last result of `named` at each port. A page's connections come in bursts, and name the same host.
+        self._last_named: dict[int, _NamedResult] = {}
 
     @property
     def folders(self) -> FolderRoutes:
@@ -77,6 +85,7 @@ class OpenedTargets:
         self._pages = PageRoutes(state)
         self._folders = FolderRoutes(state)
         self._members = {}
+        self._last_named = {}
         records = self._table.programs()
         self._programs = {
             (uid, port): _program_service(number, records[number], port)
@@ -106,11 +115,25 @@ class OpenedTargets:
     def named(self, host: str, host_port: int, user: Callable[[], int | None]) -> OpenedService | None:
         """Return what a URL's host leads to. A forwarded or private port serves only the `user` who owns it."""
         self._refresh()
+        last = self._last_named.get(host_port)
+        if last and last.host == host and (not last.users or last.users[0] == user()):
+            return last.service
+        users: list[int | None] = []
+
+        def noted_user() -> int | None:
+            users.append(user())
+            return users[-1]
+
         opened = self._opened.get(host_port, {})
         forwarded = self._forwarded.get(host_port, {})
-        name = self._names.name_for(host, opened.keys() | forwarded.keys(), user) or ""
-        targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
-        return OpenedService(name, targets) if targets else None
+        name = self._names.name_for(host, opened.keys() | forwarded.keys(), noted_user) or ""
+        targets = _admitting(opened.get(name, ()), noted_user) or _admitting(forwarded.get(name, ()), noted_user)
+        if not targets:
+            return None
+        service = OpenedService(name, targets)
+        if len(set(users)) <= 1:  # the kernel may tell a user only at a later question
+            self._last_named[host_port] = _NamedResult(host, users, service)
+        return service
 
     def stopped_name(self, host: str, host_port: int, user: Callable[[], int | None]) -> str | None:
         """Return the name that a URL's host selects, if its copy runs but its part at this port is down."""

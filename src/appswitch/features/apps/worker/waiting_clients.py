@@ -29,6 +29,7 @@ MAX_LEARNED = 4096
 #: Edge-triggered, because bytes that were only peeked at keep a socket readable.
 MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
+_PEEK = int(MSG_PEEK | MSG_DONTWAIT)
 
 
 def reading_limit() -> int:
@@ -39,7 +40,7 @@ def reading_limit() -> int:
 def unread(sock: _socket.socket) -> bytes | None:
     """Peek at a socket. Return None if there is no data yet, and no bytes if the peer has closed or reset it."""
     try:
-        return sock.recv(MAX_HEAD, MSG_PEEK | MSG_DONTWAIT)
+        return sock.recv(MAX_HEAD, _PEEK)
     except BlockingIOError:
         return None
     except OSError:
