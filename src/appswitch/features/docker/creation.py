@@ -295,9 +295,10 @@ class Creation:
                 return self._settings.socket
             if real_path.endswith(SOCKET_SUFFIX):
                 path, real_path = self._settings.engine, engine
+        root = self._lookups.real_path(self._settings.root)
         if _contains(real_path, engine):
             self.warnings.append(f"through {path}, a container sees and controls the containers of all copies")
-        elif is_writable and self._names.is_separate and not _contains(self._settings.root, real_path):
+        elif is_writable and self._names.is_separate and not _contains(root, real_path):
             self.warnings.append(f"{path} is mounted writable and lies outside this worktree, so all copies share it")
         return path
 
