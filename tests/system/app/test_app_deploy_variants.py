@@ -205,7 +205,7 @@ def test_no_instance_stays_drained(hosts, site_on, victim):
 def test_an_instance_is_drained_if_another_host_has_one(hosts, site_on, removal):
     lab = hosts(2)
     lab.up()
-    here, there = (site_on(host, "shop", SINGLE_API) for host in lab)
+    here, there = (site_on(host, "shop", API.replace("instances = 2", "instances = 1")) for host in lab)
     here.app("up", "-d", "--only", "api")
     with here.connection_to(1) as client:
         there.app("up", "-d", "--only", "api")
