@@ -30,7 +30,7 @@ from appswitch.launch import host_files
 from appswitch.linux.events.event_loop import EventLoop
 
 #: Seconds for which the parts wait to learn whether the copy has containers.
-_ENGINE_PATIENCE = 3.0
+_ENGINE_TIMEOUT = 3.0
 
 
 class ServingState(Enum):
@@ -70,8 +70,8 @@ class CopyDocker:
         self._proxy: DockerProxy | None = None
         self._engine = EngineWatch(loop, settings.engine, self._on_engine)
         self._engine_socket = host_files.file_id(os.path.realpath(settings.engine))
-        self._has_news = False
-        self._patient_until = 0.0
+        self._has_engine_event = False
+        self._engine_deadline = 0.0
         self._told = ""
 
     @property
@@ -83,7 +83,7 @@ class CopyDocker:
         """Whether the ports of the containers that exist are on the copy's localhost, so that parts may start."""
         if self._proxy:
             return self._proxy.is_ready
-        return self._state is not ServingState.CLOSED and time.monotonic() >= self._patient_until
+        return self._state is not ServingState.CLOSED and time.monotonic() >= self._engine_deadline
 
     @property
     def failure(self) -> str:
@@ -109,8 +109,8 @@ class CopyDocker:
         """Do what is due. Return the time at which the next call is, if any."""
         if self._state is ServingState.CLOSED:
             self._open(shell)
-        if self._has_news:
-            self._has_news = False
+        if self._has_engine_event:
+            self._has_engine_event = False
             self._renew_covers()
             if self._state is ServingState.WAKING:
                 self._serve_clients()
@@ -118,7 +118,7 @@ class CopyDocker:
                 self._look_for_containers()
         if self._proxy:
             return self._proxy.update(shell, is_switch_down)
-        return self._patient_until if time.monotonic() < self._patient_until else None
+        return self._engine_deadline if time.monotonic() < self._engine_deadline else None
 
     def finish(self, timeout: float | None) -> None:
         """Close the socket, and stop the containers."""
@@ -145,11 +145,11 @@ class CopyDocker:
         docker_covers.create_locks(docker_programs.lock_covers(self.settings, shell))
         self._loop.on_readable(self._listener.fileno(), self._on_client)
         if not self.settings.refusal:
-            self._patient_until = time.monotonic() + _ENGINE_PATIENCE
+            self._engine_deadline = time.monotonic() + _ENGINE_TIMEOUT
             self._engine.connect()
 
     def _on_engine(self) -> None:
-        self._has_news = True
+        self._has_engine_event = True
         self._on_change()
 
     def _on_client(self) -> None:
@@ -165,13 +165,13 @@ class CopyDocker:
     def _serve_clients(self) -> None:
         assert self._listener is not None
         if reason := self._engine.problem or (self._start_proxy() if self._engine.is_up else ""):
-            self._state, self._patient_until = ServingState.IDLE, 0.0
+            self._state, self._engine_deadline = ServingState.IDLE, 0.0
             self._loop.on_readable(self._listener.fileno(), self._on_client)
             docker_socket.refuse_waiting(self._loop, self._listener, reason)
 
     def _look_for_containers(self) -> None:
         if self._engine.is_up or self._engine.problem:
-            self._patient_until = 0.0
+            self._engine_deadline = 0.0
         if not self._engine.is_up:
             return
         with suppress(DockerError, OSError):  # the engine is stopping

@@ -101,7 +101,7 @@ def _is_ours(
 ) -> bool | None:
     """Return whose data a project has that both sides would use, or None if that is unclear.
 
-    Whoever starts a shared project creates its containers again, so those count last.
+    A folder that starts a shared project recreates its containers, so their labels are the weakest evidence.
     """
     members = [each for each in objects if each.project == project]
     volumes = [each for each in members if each.is_volume]
