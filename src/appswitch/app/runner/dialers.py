@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from appswitch.app.command import run_arguments
 from appswitch.app.plan import Plan
-from appswitch.app.runner.instance import PartProcess
+from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import browse

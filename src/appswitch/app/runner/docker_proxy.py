@@ -18,7 +18,7 @@ from appswitch.app.parts.readiness import Observation, ObservedListener, Observe
 from appswitch.app.plan import Part, Plan
 from appswitch.app.runner.docker_clients import DockerClients
 from appswitch.app.runner.docker_gateways import GatewayPorts
-from appswitch.app.runner.instance import PartProcess
+from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.app.store import docker_status
 from appswitch.app.store.docker_status import DockerStatus

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from appswitch.app.command import run_arguments
 from appswitch.app.options import of_identity
-from appswitch.app.runner.instance import PartProcess
+from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.control.paths import RunDir
 from appswitch.linux.events.event_loop import EventLoop

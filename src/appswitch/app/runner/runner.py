@@ -7,7 +7,6 @@ other hosts that a part is ready. A *distributed* application runs only some of 
 
 import os
 import resource
-import subprocess
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
@@ -26,8 +25,10 @@ from appswitch.app.runner import daemons, dependencies, exits, notices, polling,
 from appswitch.app.runner.copy_docker import CopyDocker
 from appswitch.app.runner.deploy import Deploy
 from appswitch.app.runner.dialers import Dialers
-from appswitch.app.runner.instance import PartInstance, PartProcess
+from appswitch.app.runner.inputs import Inputs
+from appswitch.app.runner.instance import PartInstance
 from appswitch.app.runner.markers import Markers
+from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.app.runner.updates import DeployRequest
 from appswitch.app.status import InstanceStatus, Prompt
@@ -84,7 +85,7 @@ class Runner:
         self._waits_for_switch = False
         self._is_switch_down = False
         self._warned: set[object] = set()
-        self._input_receiver: PartInstance | None = None
+        self.inputs = Inputs(loop, self.all_instances, self._report)
         #: True if `reconcile` must be called now, regardless of its deadline.
         self.is_dirty = False
         notices.watch(loop, run_dir, plan.digest, self._on_notice, self._on_listener_report)
@@ -151,23 +152,6 @@ class Runner:
             self.stopper.limit_timeouts(keys, timeout)
             self._container_timeout = timeout if keys is None else self._container_timeout
         self._mark_dirty()
-
-    def pass_input(self, keys: Collection[str] | None, data: bytes) -> None:
-        """Give a typed line to one process of the parts in `keys`, or of all parts if it is None."""
-        ranks = {
-            instance: child.as_candidate(instance.part.key).rank
-            for instance in self.all_instances()
-            if (child := instance.child) and child.takes_input and (keys is None or instance.part.key in keys)
-        }
-        if not ranks:
-            return
-        instance = max(ranks, key=ranks.__getitem__)
-        assert instance.child is not None
-        if not instance.child.write_input(data):
-            self._report(instance.part.key, instance.name, "warning: it does not read its input, so a line was dropped")
-        elif data.strip() and len(ranks) > 1 and instance is not self._input_receiver:
-            self._input_receiver = instance
-            self._report(instance.part.key, instance.name, "gets what you type")
 
     def start_dialer(self, proxy_fd: int, shell: Mapping[str, str]) -> None:
         """Start the program that connects for a browser's proxy, unless its `run` would have to start a switch."""
@@ -503,15 +487,9 @@ class Runner:
         instance.hints = instance.hints or self._step_hints(part)
         launch = self._launch_of(instance, instance.shell)
         try:
-            instance.child = PartProcess(
-                self._loop,
-                run_arguments(self._run_dir, launch.options, part.command),
-                launch.folder,
-                launch.env,
-                stdin=subprocess.DEVNULL if part.kind == ONCE else subprocess.PIPE,
-                on_lines=partial(self._on_lines, instance),
-                on_change=self._mark_dirty,
-            )
+            arguments = run_arguments(self._run_dir, launch.options, part.command)
+            on_lines = partial(self._on_lines, instance)
+            instance.child = self.inputs.start(self.plan, part, arguments, launch, on_lines, self._mark_dirty)
         except OSError as error:
             detail = f"it cannot be started in {launch.folder}: {error.strerror}"
             self._set_state(instance, status.FAILED, detail, f"failed: {detail}")

@@ -242,7 +242,7 @@ class _Server:
             case {"op": "halt", "reason": reason}:
                 self._turns.halt(client, reason)
             case {"op": "input", "text": text}:
-                runner.pass_input(client.follows, text.encode("latin-1"))
+                runner.inputs.pass_input(client.follows, text.encode("latin-1"))
             case {"op": "allow", "targets": targets, "entries": entries, "remove": remove} if runner.plan.sandbox:
                 with suppress(ValueError):  # the list would be too long
                     runner.change_options(lambda plan: lists.changed(plan, targets, entries, remove=remove))

@@ -14,7 +14,8 @@ from appswitch.app.parts import drains, leftovers
 from appswitch.app.parts.drains import ProgramDrain
 from appswitch.app.parts.process_tree import stop_timeout
 from appswitch.app.parts.readiness import observe
-from appswitch.app.runner.instance import PartInstance, PartProcess
+from appswitch.app.runner.instance import PartInstance
+from appswitch.app.runner.part_process import PartProcess
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.process import program_processes

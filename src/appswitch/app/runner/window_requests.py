@@ -14,7 +14,7 @@ from appswitch.app import command
 from appswitch.app.browse import browsers
 from appswitch.app.file import start_command
 from appswitch.app.plan import Plan
-from appswitch.app.runner.instance import PartProcess
+from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.store.state import StateDir
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
