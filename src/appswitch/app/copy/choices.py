@@ -43,6 +43,7 @@ class Choices(NamedTuple):
     name: str | None = None  # --as
     env_files: Sequence[Path] | None = None
     host_ports: HostPorts | None = None
+    expose: Sequence[str] = ()  # as they were typed
     docker: bool | None = None
     setup: str | None = None  # "" for none
     sandbox: SandboxChoices = SandboxChoices()

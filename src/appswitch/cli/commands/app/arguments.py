@@ -41,6 +41,7 @@ def parse(values: Values) -> Choices:
     return parse_selection(values)._replace(
         env_files=_env_files(values),
         host_ports=_host_ports(values),
+        expose=tuple(values.all("--expose")),
         docker=_on_or_off(values, "docker"),
         setup=_setup(values),
         sandbox=_sandbox(values),

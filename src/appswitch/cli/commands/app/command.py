@@ -59,6 +59,12 @@ _UP = Subcommand(
         _READY_TIMEOUT,
         _ENV_FILE,
         _HOST_PORTS,
+        Option(
+            "--expose",
+            "[[ADDRESS:]HOSTPORT:]PORT",
+            "with a start command, let other machines reach this port of the copy that has the focus; never remembered",
+            many=True,
+        ),
         Option("--docker", "", "end --no-docker, and refuse to start a copy that cannot have its own Docker"),
         Option("--no-docker", "", "let all copies share Docker's containers and data; remembered for all worktrees"),
         *arguments.SANDBOX_OPTIONS,
@@ -66,8 +72,9 @@ _UP = Subcommand(
     examples=("", "-d", "-- npm run dev", "--only web api", "-d --sandbox --egress-allow api.example.com:443"),
     common_options="--detach --only --env-file --host-ports --no-docker --timeout --sandbox --egress-allow --file --as",
     option_groups={
-        "Options": "--detach --only --forget-parts --forget-command --setup --force --all-at-once --timeout --env-file "
-        "--host-ports --docker --no-docker",
+        "Options": "--detach --only --forget-parts --forget-command --force --all-at-once --timeout --env-file "
+        "--host-ports --expose --docker --no-docker",
+        "Options for new worktrees": "--setup",
         "Sandbox options": " ".join(option.name for option in arguments.SANDBOX_OPTIONS),
     },
     details="""
