@@ -9,7 +9,7 @@ import traceback
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from importlib import import_module
-from typing import IO, NoReturn
+from typing import NoReturn
 
 from appswitch.control.paths import RunDir
 from appswitch.installation import pinning
@@ -36,18 +36,30 @@ def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
 
 
 def start(
-    arguments: Sequence[str], folder: str, env: Mapping[str, str], stdin: int, output: IO[bytes]
+    arguments: Sequence[str],
+    folder: str,
+    env: Mapping[str, str],
+    stdin: int,
+    output: int,
+    take_terminal: Callable[[], None] | None = None,
 ) -> subprocess.Popen[bytes]:
     """Start `appswitch` with these arguments in a new session. Raises OSError.
+
+    With `take_terminal`, which the child calls, it gets a process group of the caller's session instead.
 
     If the installation has changed, another version or none would be executed. The child then runs the command from
     the modules that this process has pinned, and never reaches Popen's exec.
     """
-    prepare: Callable[[], None] | None = None  # Popen is quicker without, and then restores the default signals
+    steps = [take_terminal] if take_terminal else []
     if pinning.has_changed():
-        prepare = partial(_run_pinned, arguments, env)
-    elif execution.inherited_ignored_signals():
-        prepare = execution.restore_signals
+        steps.append(partial(_run_pinned, arguments, env))
+    elif execution.inherited_ignored_signals():  # otherwise Popen restores the default signals
+        steps.append(execution.restore_signals)
+
+    def prepare() -> None:
+        for step in steps:
+            step()
+
     return subprocess.Popen(
         [*own_command(), *arguments],
         stdin=stdin,
@@ -55,8 +67,9 @@ def start(
         stderr=output,
         cwd=folder,
         env=env,
-        start_new_session=True,
-        preexec_fn=prepare,
+        start_new_session=take_terminal is None,
+        process_group=0 if take_terminal else None,
+        preexec_fn=prepare if steps else None,  # Popen is quicker without
     )
 
 

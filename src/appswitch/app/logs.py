@@ -20,7 +20,10 @@ _OUTPUT_MARK, _NOTE_MARK = "|", "*"
 
 
 class LogLine(NamedTuple):
-    """One log line of the instance `name`. `is_note` is true if the runner wrote it rather than the program."""
+    """One log line of the instance `name`. `is_note` is true if the runner wrote it rather than the program.
+
+    In live output, `text` may have several lines that were read together.
+    """
 
     time: float
     name: str
@@ -36,11 +39,17 @@ def clean(text: str) -> str:
     return CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2])
 
 
+def prefixed(prefix: str, text: str, suffix: str = "") -> str:
+    """Return each line of a text between a prefix and a suffix, and with a newline."""
+    return prefix + text.replace("\n", f"{suffix}\n{prefix}") + f"{suffix}\n"
+
+
 def append(directory: Path, key: str, lines: Iterable[LogLine]) -> None:
     """Append to the log that a part's instances share. Rotate it first if it would grow too large. Raises OSError."""
     current, previous = _paths(directory, key)
     data = "".join(
-        f"{stamp:.6f} {name} {_NOTE_MARK if note else _OUTPUT_MARK} {text}\n" for stamp, name, text, note in lines
+        prefixed(f"{stamp:.6f} {name} {_NOTE_MARK if note else _OUTPUT_MARK} ", text)
+        for stamp, name, text, note in lines
     )
     encoded = data.encode(errors="backslashreplace")
     with suppress(FileNotFoundError):

@@ -44,6 +44,18 @@ class OutputClosed(Exception):
     """Standard output can no longer be written, usually because its reader has exited."""
 
 
+def write_all(fd: int, data: bytes) -> None:
+    """Write to standard output or error. Raises OutputClosed if standard output is closed."""
+    unwritten = memoryview(data)
+    try:
+        while unwritten:
+            with suppress(BlockingIOError):  # another program has made the terminal non-blocking
+                unwritten = unwritten[os.write(fd, unwritten) :]
+    except OSError:
+        if fd == 1:
+            raise OutputClosed from None
+
+
 class Printer:
     """Writes log lines to the descriptor `fd`. The instances' `names` determine the alignment and the colours."""
 
@@ -84,22 +96,16 @@ class Printer:
         self.write("\n" + "\n".join(lines) + "\n\n")
 
     def write(self, text: str) -> None:
-        data = memoryview(text.encode(self._encoding, errors="backslashreplace"))
-        try:
-            while data:
-                with suppress(BlockingIOError):  # another program has made the terminal non-blocking
-                    data = data[os.write(self._fd, data) :]
-        except OSError:
-            if self._fd == 1:
-                raise OutputClosed from None
+        write_all(self._fd, text.encode(self._encoding, errors="backslashreplace"))
 
     def _format(self, line: LogLine) -> str:
         # A note comes from AppSwitch, such as "stopped", and not from the part itself.
         prefix = f"{line.name:<{self._width}} {'*' if line.is_note else '|'}"
         if not self._has_color:
-            return f"{prefix} {logs.COLOR.sub('', line.text)}".rstrip() + "\n"
+            text = logs.prefixed(f"{prefix} ", logs.COLOR.sub("", line.text))
+            return "\n".join(map(str.rstrip, text.split("\n")))
         color = self._color_of(line.name)
-        return f"\x1b[{color}m{prefix}\x1b[{'0;1' if line.is_note else '0'}m {line.text}\x1b[0m\n"
+        return logs.prefixed(f"\x1b[{color}m{prefix}\x1b[{'0;1' if line.is_note else '0'}m ", line.text, "\x1b[0m")
 
     def _color_of(self, name: str) -> int:
         return _COLORS[self._colors.setdefault(name, len(self._colors)) % len(_COLORS)]

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from appswitch import previous_release, release
-from appswitch.app.keyboard import POLL_INTERVAL, Keyboard
+from appswitch.app.keyboard import POLL_INTERVAL, Keyboard, describe_terminal
 from appswitch.app.logs import LogLine
 from appswitch.app.parts.process_tree import STOP_TIMEOUT
 from appswitch.app.runner.clients import MAX_MESSAGE
@@ -19,6 +19,8 @@ from appswitch.control import paths, wire
 from appswitch.control.errors import SwitchError
 
 _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
+#: A terminal's output is sent by `wire.encode_parts`, which puts a zero byte and a length before it.
+_OUTPUT_MARK, _OUTPUT_START = b"\0", 5
 
 
 class IncompatibleRunner(SwitchError):
@@ -67,12 +69,41 @@ class Session:
         self.sandbox_digest = ""
         self.docker_digest = ""
         self.keyboard: Keyboard | None = None  # is read during `wait`
+        self.has_terminal = False  # the start command has one
+        self.exit_code: int | None = None  # that of a start command that has ended by itself or by Ctrl-C
+        self.on_status: Callable[[], None] = lambda: None
+        self._early_output: list[bytes] = []
+        self._on_output: Callable[[bytes], None] = self._early_output.append
+        self._on_suspend: Callable[[], None] = lambda: None
+        self._wake_fd: int | None = None
 
     def send(self, op: str, **fields: object) -> None:
         """Send a request. This is safe to call from a signal handler."""
         self._sent += 1
+        if op == "up":
+            fields["terminal"] = describe_terminal()
         with suppress(OSError):  # `wait` will notice the closed connection
+            wire.send(self._sock, {"op": op, "release": release.NUMBER, **fields}, limit=MAX_MESSAGE)
+
+    def send_line(self, line: bytes) -> None:
+        self.send("input", text=line.decode("latin-1"))
+
+    def notify(self, op: str, **fields: object) -> None:
+        """Send a message that the runner does not answer."""
+        with suppress(OSError):
             wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
+
+    def view(self, on_output: Callable[[bytes], None], on_suspend: Callable[[], None]) -> None:
+        """Receive the output of the start command's terminal, beginning with any that has arrived already."""
+        self._on_output, self._on_suspend = on_output, on_suspend
+        self._wake_fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+        while self._early_output:
+            on_output(self._early_output.pop(0))
+
+    def wake(self) -> None:
+        """Make `wait` prepare the keyboard again. This is safe to call from a signal handler."""
+        if self._wake_fd is not None:
+            os.eventfd_write(self._wake_fd, 1)
 
     def send_down(self, keys: list[str] | None, timeout: float | None = None) -> None:
         """Ask for these parts to be stopped, or all for None. Without `timeout`, each part has its own."""
@@ -94,8 +125,8 @@ class Session:
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         while not self.is_closed and not (self._answered >= self._sent and is_done()):
-            if received := self._incoming.take():
-                self._on_event(received[0])
+            if received := self._incoming.take_body():
+                self._on_message(received[0])
                 continue
             remaining = None if deadline is None else deadline - time.monotonic()
             if remaining is not None and remaining <= 0:
@@ -115,20 +146,32 @@ class Session:
 
     def close(self) -> None:
         self._sock.close()
+        wake_fd, self._wake_fd = self._wake_fd, None
+        if wake_fd is not None:
+            os.close(wake_fd)
 
     def _await_data(self, timeout: float | None) -> bool:
         """Return whether the runner has sent something. This may return early, such as after reading the keyboard."""
         if (keyboard := self.keyboard) is None or keyboard.fd is None:
             return bool(select.select([self._sock], [], [], timeout)[0])
-        fds = [self._sock.fileno()]
+        keyboard.prepare()
+        fds = [fd for fd in (self._sock.fileno(), self._wake_fd) if fd is not None]
         if keyboard.is_ours:
             fds.append(keyboard.fd)
         else:
             timeout = min(timeout or POLL_INTERVAL, POLL_INTERVAL)
         readable = select.select(fds, [], [], timeout)[0]
+        if self._wake_fd is not None and self._wake_fd in readable:
+            os.eventfd_read(self._wake_fd)
         if keyboard.fd in readable:
             keyboard.read()
         return self._sock.fileno() in readable
+
+    def _on_message(self, body: bytes) -> None:
+        if body.startswith(_OUTPUT_MARK):
+            self._on_output(body[_OUTPUT_START:])
+        else:
+            self._on_event(wire.decode(body))
 
     def _on_event(self, event: wire.Message) -> None:
         if event["event"] == "lines":
@@ -139,6 +182,9 @@ class Session:
             raise (RunnerBusy if event.get("busy") else SwitchError)(event["reason"])
         elif event["event"] == "status":
             self._on_status(event)
+            self.on_status()
+        elif event["event"] == "suspend":
+            self._on_suspend()
 
     def _on_status(self, event: wire.Message) -> None:
         self.rows = [InstanceStatus.from_json(row) for row in event["parts"]]
@@ -153,6 +199,7 @@ class Session:
         self.is_removing, self.roots_run_dir = event["removing"], event["roots_run_dir"]
         self.deploy = DeployStatus.from_json(event["deploy"])
         self.sandbox_digest, self.docker_digest = event["sandbox"], event["docker"]
+        self.has_terminal, self.exit_code = event.get("terminal", False), event.get("exit_code")
 
     def _on_closed(self) -> None:
         self.is_closed = True

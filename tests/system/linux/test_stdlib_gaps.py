@@ -74,7 +74,7 @@ ALWAYS_PRESENT = {
     """,
     "termios": """
         FIONREAD ICANON OPOST TCSADRAIN TCSAFLUSH TCSANOW TIOCGWINSZ TIOCSCTTY TIOCSWINSZ VEOF VINTR VQUIT VSUSP error
-        tcgetattr tcsetattr tcsetwinsize
+        tcgetattr tcsetattr tcsetwinsize TCIFLUSH TCOOFF TCOON VERASE tcflow tcflush tcgetwinsize
     """,
     "time": """
         CLOCK_BOOTTIME CLOCK_MONOTONIC clock_gettime clock_gettime_ns monotonic monotonic_ns process_time sleep

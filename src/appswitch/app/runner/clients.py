@@ -16,6 +16,8 @@ from appswitch.linux.events.event_loop import EventLoop
 
 #: Bytes in one message, and of output queued for a command. Lines beyond the backlog are dropped and counted.
 MAX_MESSAGE, _MAX_BACKLOG = 256 << 20, 8 << 20
+#: The bytes that may be queued for a viewer of a terminal. With more, Ctrl-C would take long to show its effect.
+_MAX_VIEWER_BACKLOG = 256 << 10
 _FLUSH_TIMEOUT = 5.0
 #: Bytes in one request from a sandbox, and the number of requests that it may send without awaiting their answers.
 _MAX_SANDBOX_MESSAGE = 1 << 17
@@ -46,12 +48,15 @@ class CommandConnection:
         self.answered = 0  # the number of its completed requests
         self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
         self.received_fds: list[int] = []  # those of the request that is being handled, which are closed afterwards
+        self.on_drained: Callable[[], None] = lambda: None  # is called when the backlog has been sent
+        self._takes_blocks = False  # it expects several lines in one text, which the previous release does not
         sock.setblocking(False)
         loop.watch(sock.fileno(), select.EPOLLIN, self._on_ready)
 
     def begin_answer(self, request: wire.Message) -> None:
         """Count a request, and note which parts it follows."""
         self.answered += 1
+        self._takes_blocks = "release" in request
         if isinstance(follows := request.get("follow", self.follows), list | None):
             self.follows = follows
 
@@ -60,9 +65,23 @@ class CommandConnection:
         if not self.answered or not (lines[0].is_note or self.follows is None or key in self.follows):
             return
         if len(self._backlog) > _MAX_BACKLOG:
-            self._dropped += len(lines)
-        else:
-            self._send({"event": "lines", "key": key, "lines": lines})
+            self._dropped += sum(line.text.count("\n") + 1 for line in lines)
+            return
+        if not self._takes_blocks:
+            lines = [line._replace(text=text) for line in lines for text in line.text.split("\n")]
+        self._send({"event": "lines", "key": key, "lines": lines})
+
+    @property
+    def is_behind(self) -> bool:
+        return len(self._backlog) > _MAX_VIEWER_BACKLOG
+
+    def send_output(self, output: bytes) -> None:
+        """Send the output of a terminal as it is, because JSON would take longer than all else that is done with it."""
+        if output:
+            self._queue(wire.encode_parts(output))
+
+    def send_event(self, name: str) -> None:
+        self._send({"event": name})
 
     def send_status(self, status: wire.Message) -> None:
         """Send the status if it has changed. While the backlog is full, only the newest status is kept."""
@@ -86,9 +105,12 @@ class CommandConnection:
             self.sock.sendall(self._backlog, socket.MSG_NOSIGNAL)
 
     def _send(self, message: wire.Message) -> None:
+        self._queue(wire.encode(message, MAX_MESSAGE))
+
+    def _queue(self, data: bytes) -> None:
         if not self._backlog:
             self._loop.change(self.sock.fileno(), select.EPOLLIN | select.EPOLLOUT)
-        self._backlog += wire.encode(message, MAX_MESSAGE)
+        self._backlog += data
 
     def _on_ready(self, events: int) -> None:
         try:
@@ -129,6 +151,7 @@ class CommandConnection:
             self._send({"event": "lines", "key": "", "lines": [note]})
         if self._status is not None:
             self.send_status(self._status)
+        self.on_drained()
 
     def _close(self) -> None:
         self._loop.forget(self.sock.fileno())

@@ -1,7 +1,8 @@
 """Turns what a program writes to its terminal into lines for a log. This module does no I/O.
 
 Programs clear the screen, and redraw lines for spinners and progress bars. A log can only grow, so it gets the text
-and its colours, but neither the empty lines of a cleared screen nor each frame of an animation.
+and its colours, but neither the empty lines of a cleared screen nor each frame of an animation. What a program draws on
+the alternate screen goes to `full_screen.py`.
 """
 
 import codecs
@@ -10,6 +11,7 @@ from collections import deque
 from dataclasses import dataclass
 
 from appswitch.app.logs import COLOR, CONTROL, ESCAPE
+from appswitch.app.runner.full_screen import FullScreen
 
 #: The size of the terminal that a program is given.
 ROWS, COLUMNS = 40, 120
@@ -24,6 +26,15 @@ _COMMAND = re.compile(f"((?!{COLOR.pattern})(?:{ESCAPE.pattern})|{CONTROL.patter
 _CURSOR_COMMAND = re.compile(r"\x1b\[([0-9]{0,5})[0-9;]*([A-Za-z])")
 #: The start of an escape sequence whose end has not been read yet.
 _INCOMPLETE = re.compile(r"\x1b(?:\[[0-?]{0,64}[ -/]?|[\]P^_X][^\x07\x1b\n]{0,4096}\x1b?|[ -/])?\Z")
+_MAX_INCOMPLETE = 4200
+_SCREEN_SWITCH = re.compile(r"\x1b\[\?(?:47|1047|1049)([hl])")
+_FULL_SCREEN_COMMAND = re.compile(rf"({ESCAPE.pattern}|[\x00-\x1f\x7f-\x9f])")
+#: What keeps a run of lines from being logged as it is: a control character, a command, or a spinner.
+_ORDINARY_BYTES = bytes([*b"\t\n\x1b", *range(0x20, 0x7F), *range(0x80, 0x100)])
+_NO_COLOR = re.compile(r"\x1b(?!\[[0-9;:]*+m)")
+_CONTROL_OR_BRAILLE = (re.compile(rb"\xc2[\x80-\x9f]"), re.compile(rb"\xe2[\xa0-\xa3]"))
+_BLANK_LINE = re.compile(r"\n(?:[^\S\n]|\x1b\[[0-9;:]*+m)++(?=\n)")
+_TOO_MANY_EMPTY_LINES = re.compile("\n" * (_MAX_EMPTY_LINES + 2) + "+")
 _BRAILLE = "\u2800-\u28ff"
 _SPINNER = rf"{_BRAILLE}◐-◓◴-◷|/\\\-"
 #: A spinner at the start of a line, perhaps in colour. Several Braille characters in a row are text or a chart.
@@ -33,6 +44,14 @@ _APPENDED_SPINNER = re.compile(rf"[^\s{_BRAILLE}][{_BRAILLE}]")
 _ONLY_SPINNER = re.compile(rf"\s*[{_SPINNER}]?\s*")
 #: What changes from one frame of an animation to the next: spinners, numbers, bars and dots.
 _ANIMATED = re.compile(rf"[{_SPINNER}\d\s.#=>─-▟]+")
+
+
+def _is_ordinary(text: str) -> bool:
+    """Return whether text has only lines and colours. Each test here is much faster than one pattern for all."""
+    data = text.encode()
+    if data.translate(None, _ORDINARY_BYTES) or ("\x1b" in text and _NO_COLOR.search(text)):
+        return False
+    return text.isascii() or not any(pattern.search(data) for pattern in _CONTROL_OR_BRAILLE)
 
 
 @dataclass(slots=True, eq=False)
@@ -64,10 +83,18 @@ class Screen:
         self._held: list[_ScreenRow] = []  # redrawn rows, which are reported if no further frame follows
         self._reported: deque[_ScreenRow] = deque(maxlen=MAX_LAST_LINES + ROWS)
         self._output: list[str] = []
+        #: The rows and columns of the terminal.
+        self.size = (ROWS, COLUMNS)
+        self._full_screen: FullScreen | None = None
+
+    @property
+    def is_full(self) -> bool:
+        """Whether the program draws on the alternate screen, which `flush` should report at intervals."""
+        return self._full_screen is not None
 
     @property
     def has_unreported_text(self) -> bool:
-        return bool(self._line or self._held)
+        return self._full_screen.has_changed if self._full_screen else bool(self._line or self._held)
 
     @property
     def is_animating(self) -> bool:
@@ -81,20 +108,22 @@ class Screen:
     def feed(self, data: bytes) -> list[str]:
         """Process output, and return the lines that it completes."""
         text = self._incomplete + self._decoder.decode(data)
-        end = match.start() if (match := _INCOMPLETE.search(text)) else len(text)
+        end = match.start() if (match := _INCOMPLETE.search(text, max(0, len(text) - _MAX_INCOMPLETE))) else len(text)
         self._incomplete = text[end:]
-        for number, line in enumerate(text[:end].split("\n")):
-            if number:
-                self._end_line()
-            for index, piece in enumerate([line] if line.isprintable() else _COMMAND.split(line)):
-                if index % 2:
-                    self._execute(piece)
-                elif piece:
-                    self._write(piece)
+        for index, piece in enumerate(_SCREEN_SWITCH.split(text[:end]) if "?" in text else [text[:end]]):
+            if index % 2:
+                self._switch_screen(to_full=piece == "h")
+            elif self._full_screen:
+                self._draw(self._full_screen, piece)
+            else:
+                self._feed_lines(piece)
         return self._take_output()
 
     def flush(self) -> list[str]:
         """Return the unfinished line, such as a prompt, and the last frame. Call this after a pause and at the end."""
+        if self._full_screen:
+            self._report_full_screen(self._full_screen)
+            return self._take_output()
         self._end_line_before_spinner()
         if not _ONLY_SPINNER.fullmatch(COLOR.sub("", self._line)):
             has_returned = self._has_returned
@@ -106,6 +135,71 @@ class Screen:
     def _take_output(self) -> list[str]:
         lines, self._output = self._output, []
         return lines
+
+    def _feed_lines(self, text: str) -> None:
+        first, *others = text.replace("\r\n", "\n").split("\n", 1)
+        self._feed_line(first)
+        for rest in others:
+            self._end_line()
+            complete, newline, last = rest.rpartition("\n")
+            if newline and not self._add_ordinary_rows(complete):
+                for line in complete.split("\n"):
+                    self._feed_line(line)
+                    self._end_line()
+            self._feed_line(last)
+
+    def _feed_line(self, line: str) -> None:
+        for index, piece in enumerate([line] if line.isprintable() else _COMMAND.split(line)):
+            if index % 2:
+                self._execute(piece)
+            elif piece:
+                self._write(piece)
+
+    def _add_ordinary_rows(self, text: str) -> bool:
+        """Add whole lines at once, as `_feed_line` would one by one. Return False if they need that."""
+        if self._held or self._rows_to_redraw or not _is_ordinary(text):
+            return False
+        text = _BLANK_LINE.sub("\n", f"\n{text}\n")[1:-1]
+        inner = text.strip("\n")
+        lines = inner.split("\n")
+        if not inner or max(map(len, lines)) > MAX_LINE:
+            return False
+        if self._erased and any(_ScreenRow(line).words in self._erased for line in lines[: 3 * ROWS]):
+            return False
+        for _ in range(len(text) - len(text.lstrip("\n"))):
+            self._end_line()
+        self._add_row(lines[0])
+        rows = list(map(_ScreenRow, lines[1:][-3 * ROWS :]))
+        self._rows += rows
+        self._reported += [row for row in rows if row.text]
+        if "" in lines:
+            lines = _TOO_MANY_EMPTY_LINES.sub("\n", inner).split("\n")
+        self._output += lines[1:]
+        if len(lines) > 3 * ROWS:  # whatever was erased is out of sight
+            self._erased = {}
+        for _ in range(len(text) - len(text.rstrip("\n"))):
+            self._end_line()
+        return True
+
+    # the alternate screen ---------------------------------------------------------------------------
+
+    def _switch_screen(self, *, to_full: bool) -> None:
+        if to_full != self.is_full:
+            self._output = self.flush()
+            self._full_screen = FullScreen(self.size) if to_full else None
+
+    def _draw(self, screen: FullScreen, text: str) -> None:
+        screen.resize(self.size)
+        for index, piece in enumerate(_FULL_SCREEN_COMMAND.split(text)):
+            if index % 2:
+                screen.execute(piece)
+            elif piece:
+                screen.write(piece)
+
+    def _report_full_screen(self, screen: FullScreen) -> None:
+        lines = screen.take_lines()
+        self._output += lines
+        self._reported += map(_ScreenRow, lines)
 
     # the current line -------------------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 
 The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
     up       {plan, named_fields, start, restart, numbers, all_at_once, spares_others, env, distributed, follow, linger,
-             detach, docker, for_command}; applies the plan and holds the application, or is refused as `busy`
+             detach, docker, for_command, terminal}; applies the plan and holds the application, or is refused as `busy`
              (`turns.py`)
     halt     {reason}; the deploy that this command has begun replaces no further instance
     hold     holds the application without changing it
@@ -17,6 +17,11 @@ The application stops when no command *holds* it any more. Requests are messages
     browse   {url}; opens the copy's window, and answers with a `result` event that has the exit code and the output
     variables   answers with a `result` event that has the `env` of the last `up`, for a command under `app run`
     watch    {follow}; only subscribes to events
+These messages are about a start command's terminal (`job_control.py`), and get no answer:
+    terminal {size, has_seen_lines}; attaches or resizes the command's terminal, or detaches it if size is null. It then
+             gets the output in binary messages instead of as lines, and a `suspend` event after Ctrl-Z
+    keys     {text}; what was typed there, one character for each byte
+    resume   continues the start command after a `suspend` event
 Each command gets `lines` events, and a `status` event after every request and change. A confined program may only
 `watch`, and gets a `refused` event for any other request. `sandbox_requests.py` has the requests that
 the application's own sandbox sends to a second socket.
@@ -43,6 +48,7 @@ from appswitch.app.parts import leftovers
 from appswitch.app.plan import Plan
 from appswitch.app.runner import window_requests
 from appswitch.app.runner.clients import CommandConnection
+from appswitch.app.runner.job_control import JobControl
 from appswitch.app.runner.run_commands import RunCommands
 from appswitch.app.runner.runner import Runner
 from appswitch.app.runner.sandbox_requests import MAX_CONNECTIONS, SandboxRequests
@@ -108,6 +114,7 @@ class _Server:
         self._state, self._listener, self._loop = state, listener, EventLoop()
         self._runner = Runner(self._loop, state.run_dir, plan, self._log)
         self._turns = Turns(self._runner)
+        self._job_control = JobControl(self._loop, self._runner, self._shut_down)
         self._run_commands = RunCommands(state.run_dir, plan.digest)
         self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
         self._clients[0].holds = self._clients[0].may_control = True
@@ -135,6 +142,7 @@ class _Server:
                         time.sleep(_SHORTAGE_RETRY_DELAY)  # the loop goes on, because commands may close connections
                         continue
                     self._turns.renew()
+                    self._job_control.before_reconcile()
                     delay = runner.reconcile()
                     deadline = None if delay is None else time.monotonic() + delay
                     self._publish()
@@ -183,14 +191,17 @@ class _Server:
         """Shut down on termination signals. Also reset ignored and blocked signals, which parts must not inherit."""
         reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-        for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
+        for signum in (signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU):
+            signal.signal(signum, signal.SIG_DFL)
+        for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGCHLD):
             signal.signal(signum, lambda *_: None)
         signal.set_wakeup_fd(writer, warn_on_full_buffer=False)
 
         def on_signal(_: int) -> None:
-            os.read(reader, 64)
-            self._shut_down(None)
+            if set(os.read(reader, 4096)) == {signal.SIGCHLD}:
+                self._job_control.on_child_change()
+            else:
+                self._shut_down(None)
 
         self._loop.watch(reader, select.EPOLLIN, on_signal)
 
@@ -226,6 +237,8 @@ class _Server:
             if not client.may_control:
                 client.refuse(access.REFUSAL)
                 return
+        if self._on_terminal_message(client, message):
+            return
         client.begin_answer(message)
         match message:
             case {"op": "up", "plan": fields, "start": start, "restart": restart, "env": env}:
@@ -271,6 +284,19 @@ class _Server:
                 runner.stop(keys, None if message.get("is_default") else timeout)
         runner.is_dirty = True
 
+    def _on_terminal_message(self, client: CommandConnection, message: wire.Message) -> bool:
+        """Carry out a message about the start command's terminal. Return False for any other."""
+        match message:
+            case {"op": "keys", "text": text}:
+                self._job_control.on_keys(client, text.encode("latin-1"))
+            case {"op": "terminal", "size": size, "has_seen_lines": has_seen_lines}:
+                self._job_control.view(client, size, has_seen_lines=has_seen_lines)
+            case {"op": "resume"}:
+                self._job_control.resume()
+            case _:
+                return False
+        return True
+
     def _up(self, client: CommandConnection, request: DeployRequest, message: wire.Message) -> None:
         plan, runner = request.plan, self._runner
         if self._is_ending or (plan.digest, plan.sandbox_digest) != (runner.plan.digest, runner.plan.sandbox_digest):
@@ -288,6 +314,7 @@ class _Server:
         client.lingers = bool(message.get("linger"))
         client.detaches = bool(message.get("detach"))
         runner.distributed = bool(message.get("distributed"))
+        self._job_control.on_up(client, message)
         if message.get("for_command"):
             self._expect_command(client)
 
@@ -305,6 +332,7 @@ class _Server:
 
     def _on_close(self, client: CommandConnection) -> None:
         self._clients.remove(client)
+        self._job_control.leave(client)
         self._turns.leave(self._sandboxed.pop(client, client))
         self._is_kept |= client.holds and client.detaches
         self._release(client)
@@ -341,6 +369,8 @@ class _Server:
             "ending": self._is_ending or (self._is_started and not self._has_work()),
             "ended": ended,
             "prompts": runner.prompts(),
+            "terminal": runner.inputs.has_terminal,
+            "exit_code": self._job_control.exit_code,
             "roots_run_dir": _identity_if_roots(self._state.run_dir),
             "deploy": runner.deploy.status()._asdict(),
             "removing": runner.is_removing,
@@ -355,7 +385,8 @@ class _Server:
         if lines[0].is_note:  # the runner's own message may quote a path or an error
             lines = [line._replace(text=logs.clean(line.text)) for line in lines]
         for client in self._clients:
-            client.send_lines(key, lines)
+            if lines[0].is_note or not self._job_control.shows_terminal_to(client):
+                client.send_lines(key, lines)
         try:
             self._state.logs.mkdir(0o700, exist_ok=True)  # the user may have deleted it
             logs.append(self._state.logs, key, lines)

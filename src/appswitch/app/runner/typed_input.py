@@ -4,6 +4,7 @@ Each process has a pipe of its own. With a shared one, watchers such as esbuild 
 """
 
 import re
+from collections.abc import Sequence
 from typing import NamedTuple
 
 from appswitch.app import logs
@@ -15,6 +16,11 @@ _PROMPT_END = re.compile(r"[>?]\Z|[>?:)\]*] +\Z")
 _DEBUGGER_PROMPT = re.compile(
     r"(?:\(+(?:Pdb\+*|byebug|rdbg(?::\w+)?|dlv|gdb|lldb)\)+|ipdb>|debug>|(?:irb|(?:\[\d+\] )?pry)\(.*\)[:\d]*>) \Z"
 )
+
+#: A question that is answered in its line, and one above a menu, as the usual prompt libraries draw them.
+_QUESTION = re.compile(r"\A\? |[\[(](?:y|n|y/n|yes/no)[\])]:? *\Z|\w: *\Z|[>?] *\Z", re.IGNORECASE)
+_MENU_QUESTION = re.compile(r"\A[?◆] |\w\?\Z")
+_MAX_MENU_LINES, _MAX_QUESTION = 12, 100
 
 
 class InputCandidate(NamedTuple):
@@ -40,6 +46,14 @@ def debugger_prompt(unfinished: bytes) -> str:
     """Return the debugger's prompt with which an unfinished line ends, or ""."""
     match = _DEBUGGER_PROMPT.search(_plain(unfinished)) if unfinished else None
     return match[0] if match else ""
+
+
+def question(unfinished: bytes, menu: Sequence[str]) -> str:
+    """Return the question with which the output has paused, or "". `menu` has the lines that may belong to one."""
+    if _QUESTION.search(line := _plain(unfinished)):
+        return line[-_MAX_QUESTION:]
+    lines = (logs.COLOR.sub("", line).strip() for line in reversed(menu[-_MAX_MENU_LINES:]))
+    return next((line[:_MAX_QUESTION] for line in lines if _MENU_QUESTION.search(line)), "")
 
 
 def _plain(unfinished: bytes) -> str:

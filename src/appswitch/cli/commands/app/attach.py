@@ -1,6 +1,7 @@
 """`appswitch app attach`: shows the output of running parts, and passes typed lines to them, as to a debugger.
 
-It never holds the application, so leaving it stops nothing.
+If a start command has a terminal, this command shows that instead, and passes on every key. It never holds the
+application, so leaving it stops nothing.
 """
 
 import os
@@ -9,7 +10,7 @@ import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
-from appswitch.app import access, logs, plan, status
+from appswitch.app import access, keyboard, logs, plan, status
 from appswitch.app.copy.apply import handling_signals
 from appswitch.app.copy.locate import Locator
 from appswitch.app.file.document import format_names
@@ -18,6 +19,7 @@ from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.session import Session
 from appswitch.app.store.state import StateDir
+from appswitch.app.user_terminal import DETACH_KEY_NAME, MessagePrinter, UserTerminal
 from appswitch.cli.commands.app import arguments
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Values
@@ -43,20 +45,32 @@ def attach(values: Values, args: list[str]) -> int:
         keys = _select(session, copy.name, args)
         session.send("watch", follow=keys)
         session.wait(lambda: True)
-        since = time.time()
-        printer = Printer((row.name for row in session.rows if row.key in keys), 1)
-        with (
-            suppress(KeyboardInterrupt),
-            handling_signals(_interrupt, [signal.SIGINT]),
-            closing(_open_input(session)) as session.keyboard,
-        ):
-            hint = "; Ctrl-C detaches, and stops nothing" if os.isatty(0) else ""
-            print_stderr(f"attached to {format_names(keys)}{hint}")
-            printer.lines(_earlier_lines(copy, session, keys, since))
-            _relay(session, keys, printer, output, since)
+        with suppress(KeyboardInterrupt), handling_signals(_interrupt, [signal.SIGINT]):
+            if session.has_terminal and keyboard.has_terminal(0) and keyboard.has_terminal(1):
+                _attach_terminal(session, keys, output)
+            else:
+                _attach_lines(copy, session, keys, output)
     if session.is_closed or not _running(session, keys):
         return print_stderr(f"{format_names(keys)} no longer {'runs' if len(keys) == 1 else 'run'}")
     return print_stderr(f"detached: {copy.name} keeps running")
+
+
+def _attach_terminal(session: Session, keys: Sequence[str], output: list[LogLine]) -> None:
+    print_stderr(f"attached to {format_names(keys)}; {DETACH_KEY_NAME} detaches, and Ctrl-C goes to the command")
+    printer = MessagePrinter(keys)
+    with closing(UserTerminal(session, can_detach=True)) as printer.terminal:
+        session.keyboard = printer.terminal
+        _relay(session, keys, printer, output, time.time())
+
+
+def _attach_lines(copy: StateDir, session: Session, keys: Sequence[str], output: list[LogLine]) -> None:
+    since = time.time()
+    printer = Printer((row.name for row in session.rows if row.key in keys), 1)
+    with closing((Keyboard if os.isatty(0) else PipedInput)(session.send_line)) as session.keyboard:
+        hint = "; Ctrl-C detaches, and stops nothing" if os.isatty(0) else ""
+        print_stderr(f"attached to {format_names(keys)}{hint}")
+        printer.lines(_earlier_lines(copy, session, keys, since))
+        _relay(session, keys, printer, output, since)
 
 
 def _interrupt(_signum: int, _frame: object) -> None:
@@ -80,13 +94,6 @@ def _running(session: Session, keys: Sequence[str]) -> list[str]:
     return [key for key in keys if key in active]
 
 
-def _open_input(session: Session) -> Keyboard:
-    def send(data: bytes) -> None:
-        session.send("input", text=data.decode("latin-1"))
-
-    return Keyboard(send) if os.isatty(0) else PipedInput(send)
-
-
 def _earlier_lines(copy: StateDir, session: Session, keys: Sequence[str], until: float) -> list[LogLine]:
     """Return the last lines of these parts. Those of a part that waits at a prompt end with that prompt."""
     count = _CONTEXT_LINES if len(keys) == 1 else _CONTEXT_LINES_OF_EACH
@@ -101,8 +108,8 @@ def _earlier_lines(copy: StateDir, session: Session, keys: Sequence[str], until:
 
 def _relay(session: Session, keys: Sequence[str], printer: Printer, output: list[LogLine], since: float) -> None:
     """Print the `output` that is newer than `since`, until the parts have stopped or the input has ended."""
-    keyboard = session.keyboard
-    assert keyboard is not None
+    reader = session.keyboard
+    assert reader is not None
 
     def is_over() -> bool:
         return session.is_closed or not _running(session, keys)
@@ -111,11 +118,11 @@ def _relay(session: Session, keys: Sequence[str], printer: Printer, output: list
         printer.lines(line for line in output if round(line.time, 6) > since)
         output.clear()
 
-    while not (is_over() or keyboard.has_ended):
-        session.wait(lambda: bool(output) or is_over() or keyboard.has_ended)
+    while not (is_over() or reader.has_ended):
+        session.wait(lambda: bool(output) or is_over() or reader.has_ended)
         print_output()
     deadline = time.monotonic() + _MAX_ANSWER_TIME
-    while isinstance(keyboard, PipedInput) and not is_over() and time.monotonic() < deadline:
+    while isinstance(reader, PipedInput) and not is_over() and time.monotonic() < deadline:
         if not session.wait(lambda: bool(output) or is_over(), _QUIET_TIME):
             break
         print_output()

@@ -7,18 +7,22 @@ from collections.abc import Callable
 from contextlib import closing
 from urllib.parse import urlsplit
 
-from appswitch.app import status
+from appswitch.app import keyboard, status
 from appswitch.app.copy import hosts, stopping
 from appswitch.app.copy.apply import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.app.keyboard import Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
+from appswitch.app.session import Session
+from appswitch.app.user_terminal import MessagePrinter, UserTerminal
 from appswitch.cli.commands.app import plain_urls, stop
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.model.apps.url_names import localhost_url
+from appswitch.text import diagnostics
 
 #: Seconds. The list of URLs follows a pause in the output, so that it comes after the servers' own greetings.
 _PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
+_ENDED_STATES = (status.EXITED, status.FAILED, status.STOPPED)
 
 
 def start_detached(
@@ -37,16 +41,22 @@ def start_detached(
     hangups: list[int] = []
     # Once the runner has the request, it needs this command no more. Before that, a replaced copy may be down.
     with handling_signals(lambda signum, _: hangups.append(signum), [signal.SIGHUP]):
-        session = request.open(lambda _, lines: request.errors.lines(lines), outlives_foreground=outlive_foreground)
+        session = request.open(
+            lambda _, lines: request.errors.lines(lines),
+            follow=None if request.plan.command else (),
+            outlives_foreground=outlive_foreground,
+        )
     if hangups:
         signal.raise_signal(signal.SIGHUP)
     with closing(session):
+        if request.plan.command:
+            _explain_prompts(session, is_seen=lambda: False)
         if signum := request.wait_until_settled():
             request.release()
             return 128 + signum
         if outlive_foreground or not request.has_joined:
             session.send("keep")  # the runner continues after this command has exited
-        session.send("watch")  # requests the current states
+        session.send("watch", follow=())  # requests the current states
         session.wait(lambda: not session.is_ending)
         has_problems = request.report_problems()
         if on_started and not has_problems:
@@ -66,14 +76,33 @@ def start_detached(
     return int(has_problems)
 
 
+def _explain_prompts(session: Session, *, is_seen: Callable[[], bool]) -> None:
+    """Say how to answer each question of a start command from now on, unless the user can answer it here."""
+    explained: set[str] = set()
+
+    def on_status() -> None:
+        prompts = {prompt.text.strip() for prompt in session.prompts}
+        for text in () if is_seen() else prompts - explained:
+            way = "run `appswitch app attach` in another terminal"
+            if not keyboard.has_terminal(0):
+                way = "run `echo ANSWER | appswitch app attach`"
+            print_stderr(f'the command waits at "{text}": to answer, {way}')
+        explained.clear()
+        explained.update(prompts)
+
+    session.on_status = on_status
+    on_status()
+
+
 def start_attached(
     request: StartRequest, on_started: Callable[[], None] | None, advice: str, *, all_parts: bool
 ) -> int:
     """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them.
 
-    `on_started` is called if all have become ready. `advice` follows the URLs.
+    `on_started` is called if all have become ready. `advice` follows the URLs. A start command that has a terminal
+    gets Ctrl-C as a key, and its runner does the stopping.
     """
-    printer, plan = Printer(request.names, 1), request.plan
+    printer, plan = MessagePrinter(request.names), request.plan
     urls = (localhost_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
     pending_urls = "".join(f"{url}\n" for url in dict.fromkeys(urls))
     interrupt_times: list[float] = []
@@ -95,14 +124,24 @@ def start_attached(
         session.send_down(keys, timeout)
         session.send("release")
         if len(interrupt_times) == 1 and os.isatty(2):
-            request.errors.write("\nappswitch: stopping; press Ctrl-C again to kill\n")
+            errors().write("\nappswitch: stopping; press Ctrl-C again to kill\n")
 
-    def on_typed(line: bytes) -> None:
-        session.send("input", text=line.decode("latin-1"))
+    def errors() -> Printer:
+        return printer if printer.terminal else request.errors
+
+    def open_keyboard() -> Keyboard:
+        if plan.command and keyboard.has_terminal(0) and keyboard.has_terminal(1):
+            printer.terminal = UserTerminal(session, can_detach=False)
+        return printer.terminal or Keyboard(session.send_line)
+
+    def is_over() -> bool:
+        """Return whether a start command has ended, while the runner continues for another command."""
+        has_ended = all(row.state in _ENDED_STATES and not row.pid for row in session.rows)
+        return bool(plan.command) and has_ended and not session.is_ending and not session.deploy.keys
 
     def has_stopped() -> bool:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
-        return bool(interrupt_times) and stopping.has_stopped(session, keys)
+        return (bool(interrupt_times) and stopping.has_stopped(session, keys)) or is_over()
 
     def is_starting() -> bool:
         return bool(status.unsettled(session.rows, own_keys) or own_keys.intersection(session.deploy.keys))
@@ -111,18 +150,24 @@ def start_attached(
         """Return the URLs of the ready parts, if the start is over and one of them has not been listed yet."""
         if interrupt_times or session.is_closed or session.is_ending or is_starting():
             return {}
+        if printer.terminal and printer.terminal.is_full_screen:  # they would appear only when they are dead
+            return {}
         urls = status.urls(row for row in session.rows if row.key in own_keys)
         return urls if urls.keys() - listed.keys() else {}
 
     with (
         closing(request.open(on_lines, follow=keys, is_attached=True)) as session,
-        closing(Keyboard(on_typed)) as session.keyboard,
         handling_signals(on_interrupt, INTERRUPTS),
+        closing(open_keyboard()) as session.keyboard,
     ):
+        if plan.command:
+            _explain_prompts(session, is_seen=keyboard.is_foreground)
         on_lines("", [])  # prints the URLs, even if no part has written anything yet
         if on_started:
             session.wait(lambda: bool(interrupt_times) or not is_starting())
             if not interrupt_times and all(row.is_ok for row in session.rows if row.key in own_keys):
+                if all(row.state == status.EXITED for row in session.rows):  # it has something to say about that
+                    session.keyboard.close()
                 on_started()
         while not session.wait(has_stopped, 0):  # until the runner has answered Ctrl-C, or has exited
             session.wait(lambda: has_stopped() or bool(new_urls()))
@@ -135,9 +180,12 @@ def start_attached(
                 plain = plain_urls.find(request, ready_urls)
                 if plain.warning and not has_warned:
                     has_warned = True
-                    warn(plain.warning)
+                    errors().write(diagnostics.line(diagnostics.warning(plain.warning)).decode())
                 printer.print_urls(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_urls | plain.urls)
-                print_stderr(advice)
+                errors().write(diagnostics.line(advice).decode())
+        if is_over():
+            session.send("release")
+            session.wait(lambda: not session.is_ending)
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed
@@ -145,6 +193,11 @@ def start_attached(
         raise runner_died_error(request.state)
     if signal.SIGINT in signums and not session.survivors:  # a host that shuts down sends SIGTERM, and keeps them
         hosts.release_singletons(request.state.run_dir, plan.digest, [plan.parts[key].label for key in own_keys])
-    request.errors.print_failures(session.rows)
+    if printer.terminal and printer.terminal.has_shown_output:
+        for row in session.rows:
+            if row.has_failed:
+                request.errors.print_hints(row)
+    else:
+        request.errors.print_failures(session.rows)
     failed = any(row.has_failed or row.state == status.BLOCKED for row in session.rows)
-    return max(int(failed), stop.report_survivors(session.survivors))
+    return max(session.exit_code or int(failed), stop.report_survivors(session.survivors))
