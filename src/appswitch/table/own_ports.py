@@ -47,6 +47,12 @@ class OwnPorts:
             copy = _copy_of(program)
             return self._get(program.vip, port, copy, txn) or self._get(program.vip, _EVERY_PORT, copy, txn)
 
+    def last_part(self, vip: bytes, port: int) -> str | None:
+        """Return the label of the application's part that had a port last, or None if none has had it."""
+        with self._storage.begin() as txn:
+            use = self._get(vip, port, "", txn)
+        return use.label if use and use.kind != USED and _is_part(use.label) else None
+
     def add(self, program: Identity, port: int, kind: str) -> PortUse | None:
         """Record a USED or BOUND port, unless it is bound already. Return its earlier use. Raises OSError."""
         with self._storage.transaction() as txn:
@@ -93,7 +99,13 @@ class OwnPorts:
                 txn.put(_key(vip, _EVERY_PORT), pack(list(use)), db=self._database)
         elif earlier is None or earlier.kind == USED:
             txn.put(_key(vip, port), pack(list(use)), db=self._database)
+        elif use.kind != USED and use.label != earlier.label and _is_part(use.label):  # the port has moved
+            txn.put(_key(vip, port), pack(list(earlier._replace(label=use.label))), db=self._database)
         return earlier
+
+
+def _is_part(label: str) -> bool:
+    return app_tags.split(label)[1] not in (None, app_tags.COMMAND_PART)
 
 
 def _copy_of(program: Identity | Service) -> str:

@@ -22,6 +22,7 @@ from appswitch.model.telemetry.event import KINDS, Event
 from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, Flow, matches
 from appswitch.switch.api import documents
 from appswitch.switch.queries.fan_out import gather
+from appswitch.switch.queries.refused_parts import with_part
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.table.store import Table
 from appswitch.table.telemetry import dns_names
@@ -51,7 +52,7 @@ def flows(view: View, table: Table, query: ListFlows) -> Row:
     looked_up = dns_names.read_timelines(view.run_dir.table)
 
     def select(fields: Sequence[Any]) -> _Selection:
-        flow = Flow(*fields)
+        flow = with_part(table, Flow(*fields))
         timeline = None if flow.service else looked_up.get((flow.client, flow.destination))
         if timeline is None:
             return _Selection([to_row(flow, None)])

@@ -19,6 +19,7 @@ from appswitch.model.telemetry.traffic import TrafficLoad
 from appswitch.switch.api import documents
 from appswitch.switch.queries.connections import connections_with_peer_parts, virtual_endpoint
 from appswitch.switch.queries.fan_out import gather
+from appswitch.switch.queries.refused_parts import with_part
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
 from appswitch.table.telemetry import dns_names, flows
@@ -86,7 +87,7 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
     now, looked_up = clock.now(), dns_names.read(view.run_dir.table)
     for reading in flows.read(view.run_dir.table, {}):
         for flow, load in loads(reading, now, seconds):
-            service = flow.service or flow.destination
+            service = with_part(table, flow).service or flow.destination
             load.dns_name = looked_up.get((flow.client, service))
             sums["links"][flow.client, view.host, service].add(load)
             sums["services"][service, view.host if flow.host == "" else flow.host].add(load)
@@ -95,7 +96,10 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
     @cache
     def service_at(program: int, peer: str) -> str:
         vip, port = virtual_endpoint(table, identities[program], peer)
-        names = [row.name for row in table.lookup(vip, port)[0]] or names_of(vip)
+        rows = table.lookup(vip, port)[0]
+        if len({row.label for row in rows}) == 1:
+            return rows[0].label or unpack(vip)
+        names = [row.name for row in rows] or names_of(vip)
         return (names and names[0]) or unpack(vip)
 
     for end in connections_with_peer_parts(view, table):
