@@ -17,12 +17,14 @@ from urllib.parse import parse_qs
 
 from appswitch.client import ApiError, Client
 from appswitch.control.errors import SwitchError
+from appswitch.model.apps import app_tags
+from appswitch.model.options import forwarder_tags
 from appswitch.switch.api.web import HttpRefusal, HttpRequest, Response, require_read_method
 
 _MEDIA_TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
 _TEXT = "text/plain; charset=utf-8"
 #: The API routes that the page may request.
-_API_ROUTES = frozenset(f"v1/{name}" for name in ("status", "services", "programs", "traffic", "flows"))
+_API_ROUTES = frozenset(f"v1/{name}" for name in ("status", "services", "programs", "traffic", "flows", "events"))
 _SECURITY_HEADERS = {
     # Trusted types make the browser refuse to turn any string into markup.
     "Content-Security-Policy": "default-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; "
@@ -117,12 +119,18 @@ class BrowserLaunch:
 
 
 class MapSite:
-    """The map's web site. `options` are the flags that select this switch. `on_opened` runs when the URL is used."""
+    """The map's web site. `options` are the flags that select this switch. `on_opened` runs when the URL is used.
 
-    def __init__(self, client: Client, options: list[str], on_opened: Callable[[], object]) -> None:
-        self._client, self._on_opened = client, on_opened
+    `read_copies` returns the states of the viewer's copies, and may raise SwitchError.
+    """
+
+    def __init__(
+        self, client: Client, read_copies: Callable[[], object], options: list[str], on_opened: Callable[[], object]
+    ) -> None:
+        self._client, self._read_copies, self._on_opened = client, read_copies, on_opened
         self._access = PageAccess()
-        self._files = _load_files() | {"options.json": Response(json.dumps(options).encode())}
+        settings = {"options": options, "internal_tags": [*app_tags.KEYS, *forwarder_tags.KEYS]}
+        self._files = _load_files() | {"settings.json": Response(json.dumps(settings).encode())}
 
     def url(self, port: int) -> str:
         """Return the one-time URL that admits one browser."""
@@ -148,6 +156,11 @@ class MapSite:
         name = self._access.check(request) or "index.html"
         if name in self._files:
             return self._files[name]
+        if name == "copies.json":
+            try:
+                return Response(json.dumps(self._read_copies()).encode())
+            except SwitchError as error:
+                raise HttpRefusal(HTTPStatus.BAD_GATEWAY, str(error)) from None
         if name not in _API_ROUTES:
             raise HttpRefusal(HTTPStatus.NOT_FOUND, "page not found")
         try:

@@ -53,6 +53,9 @@ class Browser:
     def close(self) -> None:
         self.driver.quit()
 
+    def open(self, url: str) -> None:
+        self.driver.get(url)
+
     def value(self, expression: str, *arguments: object) -> Any:
         return self.driver.execute_script(f"return {expression}", *arguments)
 
@@ -79,7 +82,10 @@ class Browser:
     def picture(self, name: str) -> None:
         """Save what it shows, if PICTURES names a folder (`make pictures`)."""
         if folder := os.environ.get("PICTURES"):
-            assert self.driver.save_screenshot(f"{folder}/{name}.png")
+            Path(folder, f"{name}.png").write_bytes(self.screenshot())
+
+    def screenshot(self) -> bytes:
+        return self.driver.get_screenshot_as_png()
 
 
 class AttachedBrowser(Browser):

@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,7 @@ from support.needs import need
 from support.program import DEADLINE, wait_until
 from support.released import Command
 from system.api.browser import Browser
+from system.api.firefox import Firefox
 from system.api.shop import Shop
 
 pytestmark = pytest.mark.slow
@@ -192,6 +194,8 @@ class LargeCluster:
         links[-1] |= {"connects": 0, "open": 0, "refusals": 17, "denied": 17, "reason": "no group in common"}
         self.documents: dict[str, Any] = {"status": {"cluster": {"name": "host-0"}}, "services": services}
         self.documents |= {"programs": [], "flows": [], "traffic": {"links": links, "services": [], "warnings": []}}
+        self.documents["events"] = []
+        self.copies: list[dict[str, Any]] = []
         self.up = True
 
     def get(self, path: str, _: object) -> bytes:
@@ -202,7 +206,7 @@ class LargeCluster:
 
 @contextmanager
 def served(api: Any) -> Iterator[str]:
-    site = MapSite(api, [], lambda: None)
+    site = MapSite(api, lambda: api.copies, [], lambda: None)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         thread = threading.Thread(target=HttpServer({listener: site.answer}).serve)
         thread.start()
@@ -434,3 +438,151 @@ def test_each_part_of_an_application_has_a_box(page: Browser, shop: Shop) -> Non
     assert page.texts('.box[data-key^="node blog"] .name') == ["api", "db"]
     api.close()
     db.close()
+
+
+@pytest.mark.extended
+@pytest.mark.usefixtures("actor_file")
+def test_a_stopped_server_and_an_ended_client_are_not_counted_as_running(browser: Browser, empty_shop: Shop) -> None:
+    empty_shop.switch.up("--workers", "1")
+    db, web, shop, once = map(empty_shop.actor, ("db", "web", "shop", "once"))
+    db("greet(listen(5432), 'db')")
+    web("greet(listen(80), 'web'); hear('db', 5432)")
+    shop("hear('web', 80)")
+    once("hear('db', 5432)")
+    for name in ("web", "once"):
+        empty_shop.switch.cli("stop", name)
+    with empty_shop.ui() as (_, link):
+        browser.open(link)
+        browser.wait("aside p", "1 service · 1 client · 1 not up")
+        assert browser.texts(".box.absent title") == ["once · ended", "web · no instance"]
+        assert browser.texts(".box.amber .name") == ["! web"]
+        assert browser.value("document.title") == "1 not up · AppSwitch map"
+        browser.click("#search")
+        browser.press(next(row["vip"] for row in empty_shop.client.programs() if row["name"] == "shop"))
+        assert browser.texts(".box:not(.neighbour) .name") == ["shop"]
+
+
+@pytest.fixture(scope="module", params=[Browser, Firefox])
+def each_browser(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
+    with closing(request.param(tmp_path_factory.mktemp("browser"))) as made:
+        yield made
+
+
+@pytest.fixture
+def busy_api() -> LargeCluster:
+    """One host with a copy whose web server is denied 14 services, among 40 programs that call each other in a row."""
+    api = LargeCluster()
+    row = api.documents["services"][0] | {"host": None, "tags": []}
+    web = row | {"name": "fix.notes", "part": "web", "tags": ["app.file=1", "app.part=fix.notes/web", "tier=front"]}
+    names = [f"service-{number}" for number in range(39)]
+    idle = {"connects": 0, "connects_per_s": 0, "open": 0, "refusals": 0}
+    allowed, denied = idle | {"connects": 60, "connects_per_s": 1}, idle | {"refusals": 1, "denied": 1}
+    links = [allowed | {"client": "::1", "service": "fix.notes/web"}]
+    links += [denied | {"client": "fix.notes/web", "service": name} for name in names[:14]]
+    links += [allowed | {"client": client, "service": service} for client, service in pairwise(names[14:24])]
+    flow = {"time": "2030-01-01T12:00:00Z", "client": "fix.notes/web", "port": 5432, "protocol": "tcp"}
+    rule = "the default at line 1 of policy 1, which has no rule for this client"
+    flows = [flow | {"service": name, "verdict": "denied", "rule": rule} for name in names[:14]]
+    api.documents |= {"status": {"cluster": None}, "services": [web, *(row | {"name": name} for name in names)]}
+    api.documents["traffic"]["links"] = links
+    answer = api.get
+
+    def get(path: str, query: dict[str, list[str]]) -> bytes:
+        if path != "/v1/flows":
+            return answer(path, query)
+        matching = [
+            one for one in flows if all(query.get(key, [one[key]]) == [one[key]] for key in ("client", "service"))
+        ]
+        return json.dumps((matching * 100)[: int(query["limit"][0])]).encode()
+
+    api.get = get
+    return api
+
+
+@pytest.fixture
+def busy_page(each_browser: Browser, busy_api: LargeCluster) -> Iterator[Browser]:
+    each_browser.set_size(1280, 800)
+    with served(busy_api) as link:
+        each_browser.open(link)
+        each_browser.wait("aside", "40 services")
+        each_browser.errors()
+        yield each_browser
+        each_browser.open("about:blank")
+
+
+def is_inside(browser: Browser, selector: str, outer: str) -> bool:
+    """Return whether all elements that match lie within another one."""
+    rectangles = "[...document.querySelectorAll(arguments[0])].map((each) => each.getBoundingClientRect().toJSON())"
+    boxes, [frame] = browser.value(rectangles, selector), browser.value(rectangles, outer)
+    assert boxes, selector
+    starts = all(frame[side] <= box[side] for box in boxes for side in ("left", "top"))
+    return starts and all(box[side] <= frame[side] for box in boxes for side in ("right", "bottom"))
+
+
+@pytest.mark.extended
+def test_search_and_details_tell_all(busy_page: Browser) -> None:
+    page = busy_page
+    page.click("[data-key=Failures] .more")
+    assert len(page.texts("[data-key=Failures] [data-select]")) == 14
+    assert page.texts("#grouping option") == ["automatically", "never", "by tag tier"]
+
+    page.press("/", "fix-notes", Keys.ENTER)
+    assert page.texts("aside h2") == ["fix.notes/web"]
+    assert page.texts(".tag") == ["tier=front"]
+    assert page.texts("[data-key='Incoming connections'] b") == ["1", "0", "0", "0"]
+    assert page.texts("[data-key='Outgoing connections'] b") == ["0", "0", "14", "0"]
+    page.wait("[data-key='Recent flows']", "denied")
+
+    page.click("[data-key='Called by'] button")
+    assert page.texts("aside h2") == ["this machine"]
+    assert page.texts(".command code") == ["appswitch flows --from ::1"]
+    page.press("f")
+    page.wait("#flow-count", "Older flows are not searched")
+    assert page.errors() == []
+
+
+@pytest.mark.extended
+def test_a_large_map_starts_whole_and_a_selected_box_comes_into_view(busy_page: Browser) -> None:
+    page = busy_page
+    page.value("(grouping.value = 'none', grouping.dispatchEvent(new Event('change')))")
+    assert len(page.texts(".box")) == 41
+    assert is_inside(page, ".box", "#map")
+    page.press(*"+" * 7)
+    assert not is_inside(page, '.box[data-key="node service-0"]', "#map")
+    page.click("[data-key=Failures] [data-select=service-0]")
+    assert is_inside(page, ".box.selected", "#map")
+
+
+@pytest.mark.extended
+def test_a_narrow_window_shows_each_flows_verdict_and_reason(busy_page: Browser) -> None:
+    page = busy_page
+    page.set_size(420, 800)
+    wait_until(lambda: is_inside(page, ".box", "#map"), lambda: "the whole map")
+    page.press("f")
+    page.wait("#flow-rows", "no rule for this client")
+    assert is_inside(page, "#flow-rows tr:first-child td:nth-child(n + 6)", "#flows")
+    assert page.value("document.documentElement.scrollWidth") == 420
+
+
+@pytest.mark.extended
+def test_the_focus_the_theme_and_a_lost_switch(busy_page: Browser, busy_api: LargeCluster) -> None:
+    page = busy_page
+    page.value("boxes.querySelector('[data-key=\"node fix.notes/web\"]').focus()")
+    for closes in ([Keys.ESCAPE], [Keys.TAB, Keys.ENTER]):
+        page.press(Keys.ENTER)
+        assert page.value("document.activeElement.matches('aside h2')")
+        page.press(*closes)
+        assert page.value("document.activeElement.dataset.key") == "node fix.notes/web"
+
+    page.press("t")
+    theme = page.texts("#theme")
+    page.open(page.value("location.href"))
+    page.wait("aside", "40 services")
+    assert page.texts("#theme") == theme == ["Light"]
+
+    busy_api.up = False
+    page.wait("#state", "disconnected")
+    assert page.value("getComputedStyle(map).filter") == "grayscale(1)"
+    busy_api.up = True
+    page.wait("#state", "live")
+    assert page.value("getComputedStyle(map).filter") == "none"

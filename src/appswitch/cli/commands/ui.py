@@ -16,6 +16,7 @@ from appswitch.model.address import pack
 from appswitch.switch.api.web import Application, HttpServer
 from appswitch.text.listen_address import LOOPBACK
 from appswitch.text.number import whole
+from appswitch.ui.copies import CopyStates
 from appswitch.ui.site import BrowserLaunch, MapSite
 
 
@@ -31,6 +32,7 @@ def main(values: Values) -> int:
         port = listener.getsockname()[1]
         site: MapSite = MapSite(
             client,
+            CopyStates(values.one("--run-dir")).read,
             ["--run-dir", run_dir.path] if run_dir else [],
             lambda: print_status(f"A browser has opened it. For another: {site.url(port)}"),
         )

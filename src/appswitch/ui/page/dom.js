@@ -12,6 +12,9 @@ export const html = (tag, attributes, ...children) => fill(document.createElemen
 export const svg = (tag, attributes, ...children) =>
   fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
 
+/** The nodes for a message in which commands stand between backquotes. */
+export const prose = (text) => text.split("`").map((piece, place) => (place % 2 ? html("code", {}, piece) : new Text(piece)));
+
 /** Gives `parent` these children. It changes only what differs, so that focus and selected text stay. */
 export function update(parent, children) {
   const old = [...parent.childNodes];

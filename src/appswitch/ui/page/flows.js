@@ -36,5 +36,6 @@ export function flowTable(flows, filter) {
     return html("tr", {}, texts.map((text, place) => html("td", { class: place === 5 ? verdictColor(text) : "" }, text)));
   });
   const shown = repeats.length > MAX_ROWS ? `; the newest ${MAX_ROWS} rows are shown` : "";
-  return { rows, summary: `${found.length} of the last ${count(flows.length, "flow")}${shown}` };
+  const older = flows.length >= MAX_FLOWS ? ". Older flows are not searched: choose a verdict, or use `appswitch flows`." : "";
+  return { rows, summary: `${found.length} of the last ${count(flows.length, "flow")}${shown}${older}` };
 }

@@ -1,19 +1,33 @@
 // Asks the API again and again, and acts on keys and clicks.
 
-import { ROWS, about, overview } from "./details.js";
-import { byId, html, update } from "./dom.js";
+import { ROWS, about, expanded, flowTargets, notUp, overview } from "./details.js";
+import { byId, html, prose, update } from "./dom.js";
 import { MAX_FLOWS, flowTable } from "./flows.js";
-import { draw, moveFocus } from "./map.js";
-import { addressesOf, groupings, nodesOf, picture, withDnsNames } from "./model.js";
-import { fit, fitAll, zoom } from "./viewport.js";
+import { draw, moveFocus, selectedBox } from "./map.js";
+import { groupings, picture } from "./model.js";
+import { addressesOf, graphOf } from "./nodes.js";
+import { PastServers } from "./past_servers.js";
+import { fit, reveal, zoom } from "./viewport.js";
 import { commandLine, count, faultNote, joined } from "./words.js";
 
 /** Milliseconds between two readings of the traffic at least, and of the listings, which change less often. */
 const TRAFFIC_EVERY = 400;
 const LISTINGS_EVERY = 2000;
+/** A switch that answers slowly is asked less often: it gets this many times as long to rest, up to the longest pause. */
+const REST = 4;
+const LONGEST_PAUSE = 5000;
+/** Milliseconds for which the listings wait for the states of the copies, which may depend on a host that is cut off. */
+const COPIES_TIMEOUT = 3000;
+/** At the start, these past events tell which servers have gone. */
+const EVENTS = { kind: "service", seconds: 3600, limit: 2000 };
 
 const state = { documents: null, nodes: new Map(), boxes: [], flows: [], table: [], trail: [], selected: "", paused: false, problem: "" };
+const pastServers = new PastServers();
+const copies = { list: [], problem: "", request: null };
 let listed = {};
+let listingsDue = 0;
+
+const pauseAfter = (began, least) => Math.min(LONGEST_PAUSE, Math.max(least, REST * (performance.now() - began)));
 
 const allHosts = () => Boolean(listed.status?.cluster) && byId("all-hosts").checked;
 
@@ -26,21 +40,39 @@ async function get(path, query = {}) {
 }
 
 async function read() {
-  if (!listed.status) await readListings();
+  if (!listed.status) await Promise.all([readEvents(), readListings()]);
   const traffic = await get("v1/traffic", { seconds: byId("seconds").value, all_hosts: allHosts() });
-  const isNew = (load) => load.instances && state.nodes.get(load.name)?.kind !== "service";
-  if (state.documents && traffic.services.some(isNew)) await readListings();
-  else if (performance.now() - listed.at > LISTINGS_EVERY) readListings().catch(() => (listed.at = 0));
+  const isNew = (load) => load.instances && !state.nodes.get(load.name)?.instances.length;
+  if (state.problem || (state.documents && traffic.services.some(isNew))) await readListings();
+  else if (performance.now() > listingsDue) readListings().catch(() => (listed = { ...listed, isStale: true }));
+  if (listed.isStale) await readListings();
   if (state.paused) return;
-  state.documents = { ...listed, traffic: withDnsNames(traffic, listed) };
-  state.nodes = nodesOf(state.documents);
+  const graph = graphOf({ ...listed, copies: copies.list, traffic }, pastServers);
+  state.documents = { ...listed, traffic: graph.traffic };
+  state.nodes = graph.nodes;
+}
+
+async function readEvents() {
+  pastServers.noteEvents(await get("v1/events", EVENTS));
+}
+
+/** Never fails, because the rest of the map is of use without the copies. `copies.problem` tells if they are outdated. */
+async function readCopies() {
+  copies.request ??= get("copies.json")
+    .then((list) => Object.assign(copies, { list, problem: "" }), (error) => (copies.problem = error.message))
+    .finally(() => (copies.request = null));
+  await Promise.race([copies.request, new Promise((resolve) => setTimeout(resolve, COPIES_TIMEOUT))]);
+  if (copies.request) copies.problem = "a host or a folder is slow to answer";
 }
 
 async function readListings() {
-  listed.at = performance.now();
-  const paths = ["v1/status", "v1/services", "v1/programs", "options.json"];
-  const [status, services, programs, options] = await Promise.all(paths.map((path) => get(path)));
-  listed = { status, services, programs, options, at: performance.now() };
+  const began = performance.now();
+  listingsDue = Infinity;
+  const paths = ["v1/status", "v1/services", "v1/programs", "settings.json"];
+  const [status, services, programs, settings] = await Promise.all([...paths.map((path) => get(path)), readCopies()]);
+  listed = { status, services, programs, ...settings };
+  listingsDue = performance.now() + pauseAfter(began, LISTINGS_EVERY);
+  pastServers.noteServices(services);
   readFlows();
   readTable();
 }
@@ -72,9 +104,14 @@ function toggleTable() {
 async function readFlows() {
   const node = state.nodes.get(state.selected);
   if (!node) return;
-  const query = (name) => ({ [node.kind === "client" ? "client" : "service"]: name, limit: ROWS, all_hosts: allHosts() });
-  const ask = (name) => get("v1/flows", query(name)).catch(() => []); // `follow` reports the error
-  const flows = (await Promise.all(addressesOf(node.name, listed.status).map(ask))).flat();
+  const incoming = state.documents.traffic.links.filter((link) => link.service === node.name);
+  const filters = [
+    ...flowTargets(node, incoming).slice(0, 3).map((service) => ({ service })),
+    ...addressesOf(node.name, listed.status).map((client) => ({ client })),
+  ];
+  const ask = (filter) => get("v1/flows", { ...filter, limit: ROWS, all_hosts: allHosts() }).catch(() => []); // `follow` reports the error
+  const found = (await Promise.all(filters.map(ask))).flat();
+  const flows = [...new Map(found.map((flow) => [JSON.stringify(flow), flow])).values()];
   flows.sort((a, b) => new Date(a.time) - new Date(b.time));
   if (node.name !== state.selected) return;
   state.flows = flows;
@@ -84,8 +121,7 @@ async function readFlows() {
 async function follow() {
   const began = performance.now();
   if (!state.paused && !document.hidden) state.problem = await read().then(() => "", (error) => error.message);
-  // A switch that answers slowly is asked less often.
-  setTimeout(follow, Math.min(5000, Math.max(TRAFFIC_EVERY, performance.now() - began)));
+  setTimeout(follow, pauseAfter(began, TRAFFIC_EVERY));
   if (!document.hidden) render();
 }
 
@@ -93,10 +129,12 @@ function render() {
   const { documents, problem, paused, trail } = state;
   const word = problem ? "disconnected" : paused ? "paused" : documents ? "live" : "loading";
   byId("state").className = word === "live" ? "live" : "";
-  byId("problem").hidden = !problem;
+  const message = problem || (copies.problem && `The states of the applications' parts may be outdated: ${copies.problem}`);
+  document.body.classList.toggle("stale", Boolean(problem));
+  byId("problem").hidden = !message;
   byId("loading").hidden = word !== "loading";
   say("state", word);
-  say("problem", problem);
+  say("problem", message);
   say("pause", paused ? "Resume" : "Pause");
   if (!documents) return;
 
@@ -106,6 +144,7 @@ function render() {
   const found = picture(nodes, documents.traffic.links, { grouping: byId("grouping").value, search: byId("search").value, trail });
   state.boxes = found.boxes;
   draw(found, state.selected);
+  renderAlarm(notUp(nodes), documents.status.problems ?? []);
 
   const node = state.nodes.get(state.selected);
   const panel = node ? about(node, state.flows, documents, allHosts()) : overview(nodes, documents, allHosts());
@@ -121,13 +160,33 @@ function render() {
   say("note", joined(found.leftOut && `${count(found.leftOut, "low-traffic arrow")} hidden. Search or open a group to see more.`, ...documents.traffic.warnings, ...(documents.status.injected_faults ?? []).map(faultNote)));
 }
 
-const say = (id, text) => update(byId(id), [new Text(text)]);
+/** The header and the tab's title tell of trouble, whatever the search or the panel shows. */
+function renderAlarm(down, problems) {
+  const text = joined(down.length && `${down.length} not up`, problems.length && count(problems.length, "problem"));
+  byId("not-up").hidden = !text;
+  byId("not-up").classList.toggle("red", problems.length > 0 || down[0]?.health.color === "red");
+  say("not-up", text);
+  document.title = joined(state.problem ? "disconnected" : text, "AppSwitch map");
+}
 
+const say = (id, text) => update(byId(id), prose(text));
+
+/** Opens a node's details and gives them the focus. For "", it closes them, and returns the focus to the node's box. */
 function select(name) {
+  const previous = selectedBox();
   Object.assign(state, { selected: name, flows: [] });
+  expanded.clear();
   byId("details").scrollTop = 0;
   render();
+  if (name && !selectedBox() && state.nodes.has(name)) go([], ""); // a search or an open group hides it
+  if (selectedBox()) reveal(selectedBox());
+  ((!name && previous?.isConnected && previous) || byId("details").querySelector("h2"))?.focus({ preventScroll: true });
   readFlows();
+}
+
+function toggleSection(title) {
+  if (!expanded.delete(title)) expanded.add(title);
+  render();
 }
 
 function go(trail, search = byId("search").value) {
@@ -161,16 +220,32 @@ function setDark(dark) {
   say("theme", dark ? "Light" : "Dark");
 }
 
-const changeTheme = () => setDark(!document.documentElement.classList.contains("dark"));
+/** The browser's storage, or a substitute if the user has blocked it. */
+function storage() {
+  try {
+    return localStorage ?? {};
+  } catch {
+    return {};
+  }
+}
+
+function changeTheme() {
+  const dark = !document.documentElement.classList.contains("dark");
+  storage().theme = dark ? "dark" : "light";
+  setDark(dark);
+}
+
+const applyTheme = () => setDark(storage().theme ? storage().theme === "dark" : prefersDark.matches);
 
 /** Does what the element's data attributes say. */
 function act(target) {
-  const element = target.closest("[data-open], [data-select], [data-search], [data-depth], [data-copy]");
+  const element = target.closest("[data-open], [data-select], [data-search], [data-depth], [data-copy], [data-expand]");
   const data = element?.dataset ?? {};
   if ("open" in data) open(state.boxes.find((box) => box.key === data.open));
   else if ("select" in data) select(data.select);
   else if ("search" in data) go([], data.search);
   else if ("depth" in data) go(state.trail.slice(0, Number(data.depth)));
+  else if ("expand" in data) toggleSection(data.expand);
   else if ("copy" in data) navigator.clipboard.writeText(data.copy).then(() => (element.textContent = "Copied"));
 }
 
@@ -186,7 +261,7 @@ const KEYS = {
   "+": () => zoom(1.25),
   "=": () => zoom(1.25),
   "-": () => zoom(0.8),
-  0: fitAll,
+  0: fit,
   f: toggleTable,
   p: pause,
   t: changeTheme,
@@ -220,6 +295,6 @@ for (const [id, key] of Object.entries({ "show-flows": "f", pause: "p", theme: "
 byId("filter").addEventListener("input", renderTable);
 byId("verdict").addEventListener("change", readTable);
 const prefersDark = matchMedia("(prefers-color-scheme: dark)");
-prefersDark.addEventListener("change", () => setDark(prefersDark.matches));
-setDark(prefersDark.matches);
+prefersDark.addEventListener("change", applyTheme);
+applyTheme();
 follow();

@@ -2,7 +2,7 @@
 
 import { byId, svg, update } from "./dom.js";
 import { layOut } from "./layout.js";
-import { health, refused, unique } from "./model.js";
+import { refused, unique } from "./model.js";
 import { fits, fitting, setContent, windowSize } from "./viewport.js";
 import { count, joined, number, rate, shorten } from "./words.js";
 
@@ -60,12 +60,18 @@ function measure(text, font) {
 }
 
 function describe(box) {
-  const states = box.members.map((node) => health(node.instances)).filter(({ text }) => text);
-  const denials = box.denied && `${number(box.denied)} denied`;
-  const trouble = box.kind === "group" ? joined(states.length && `${states.length} not up`, denials) : states[0]?.text;
-  const healthColor = states.length === box.members.length ? states[0].color : states.length ? "amber" : "";
-  const color = denials ? "red" : healthColor;
-  return { label: `${trouble ? "! " : ""}${shorten(box.kind === "group" ? box.name : labelInFrame(box.members[0]), 30)}`, caption: joined(caption(box), trouble), color };
+  const colors = box.members.map((node) => node.health.color).filter((color) => color);
+  const color = box.denied || colors.includes("red") ? "red" : (colors[0] ?? "");
+  const isGroup = box.kind === "group";
+  const state = isGroup
+    ? joined(colors.length && `${colors.length} not up`, box.denied && `${number(box.denied)} denied`)
+    : box.members[0].health.text;
+  return {
+    label: `${color ? "! " : ""}${shorten(isGroup ? box.name : labelInFrame(box.members[0]), 30)}`,
+    caption: joined(caption(box), state),
+    color,
+    absent: !isGroup && box.members[0].isAbsent,
+  };
 }
 
 /** The frame has the copy's name, so `shop/web` is `web` there, and the included `pay.shop/api` is `pay/api`. */
@@ -78,11 +84,12 @@ function labelInFrame({ label, copy }) {
 
 function caption({ kind, members, isApplication }) {
   if (kind === "group") return count(members.length, isApplication ? "part" : "member");
-  if (members[0].label !== members[0].name) return "localhost";
-  if (kind !== "service") return members[0].role ?? kind;
-  const { instances } = members[0];
+  const [{ name, label, role, instances, parts, health }] = members;
+  if (label !== name) return "localhost";
+  if (!instances.length && health.text) return "";
+  if (kind !== "service") return role ?? kind;
   const ports = unique(instances.map((row) => `:${row.port}`));
-  const programs = new Set(instances.map((row) => `${row.host} ${row.program}`)).size;
+  const programs = parts.length || new Set(instances.map((row) => `${row.host} ${row.program}`)).size;
   return joined(ports.length > 3 ? count(ports.length, "port") : ports.join(" "), programs > 1 && `×${programs}`);
 }
 
@@ -98,13 +105,13 @@ export const failures = (link) =>
 
 function drawBox(box, chosen) {
   const { x, y } = layout.places.get(box.key);
-  const { key, width, height, compact, kind, color, neighbour } = box;
+  const { key, width, height, compact, kind, color, absent, neighbour } = box;
   const outline = (shift) =>
     svg("rect", { x: shift - width / 2, y: -shift - height / 2, width, height, rx: height / (kind === "client" ? 2 : 6) });
   return svg(
     "g",
     {
-      class: classes({ box: true, [kind]: true, [color]: color, neighbour, selected: box === chosen }),
+      class: classes({ box: true, [kind]: true, [color]: color, absent, neighbour, selected: box === chosen }),
       transform: `translate(${x} ${y})`,
       role: "button",
       tabindex: 0,
@@ -164,16 +171,19 @@ function curve(points) {
   return `M${way[0].x} ${way[0].y}${parts.join("")}H${tip.x}`;
 }
 
-/** Moves the focus to the nearest box in this direction. */
+export const selectedBox = () => byId("boxes").querySelector(".selected");
+
+/** Moves the focus to the nearest box in this direction, from the focused box or else the selected one. */
 export function moveFocus(right, down) {
   const boxes = [...byId("boxes").children];
-  if (!boxes.includes(document.activeElement)) return boxes[0]?.focus();
-  const from = layout.places.get(document.activeElement.dataset.key);
+  const start = boxes.includes(document.activeElement) ? document.activeElement : selectedBox();
+  if (!start) return boxes[0]?.focus();
+  const from = layout.places.get(start.dataset.key);
   const ahead = boxes.flatMap((box) => {
     const to = layout.places.get(box.dataset.key);
     const [x, y] = [to.x - from.x, to.y - from.y];
     const [along, aside] = [x * right + y * down, Math.abs(x * down + y * right)];
     return along > 1 ? [{ box, distance: along + 2 * aside }] : [];
   });
-  return ahead.sort((a, b) => a.distance - b.distance)[0]?.box.focus();
+  return (ahead.sort((a, b) => a.distance - b.distance)[0]?.box ?? start).focus();
 }

@@ -1,4 +1,4 @@
-// Decides what the map shows: the API's documents become nodes, and nodes become boxes and arrows. No I/O.
+// Decides what the map shows: nodes become boxes and arrows. No I/O.
 
 /** More nodes than this are grouped. */
 const BOXES = 36;
@@ -9,7 +9,7 @@ const ADDRESSES = 5;
 /** The map draws this many arrows at most, and three for each box: those with refusals, then the busiest. */
 const ARROWS = 60;
 
-const inOrder = new Intl.Collator("en", { numeric: true }).compare;
+export const inOrder = new Intl.Collator("en", { numeric: true }).compare;
 export const sum = (rows, key) => rows.reduce((total, row) => total + (row[key] ?? 0), 0);
 export const unique = (values) => [...new Set(values)].sort(inOrder);
 
@@ -37,92 +37,13 @@ export const byWeight = (a, b) => b.refusals - a.refusals || byLoad(a, b);
 /** The refusals that neither policy nor DNS caused. */
 export const refused = (link) => link.refusals - link.denied - link.unresolved;
 
-/** How many instances are in each state other than "up", and the color for that: red if none is up and one is ill. */
-export function health(instances) {
-  const troubled = [...collect(instances.filter((row) => row.state !== "up"), (row) => row.state)];
-  const words = ([state, { length }]) => (length === instances.length ? state : `${length}/${instances.length} ${state}`);
-  const isDown = !instances.some((row) => ["up", "slow"].includes(row.state));
-  const isIll = instances.some((row) => ["unhealthy", "stalled", "denied"].includes(row.state));
-  return { text: troubled.map(words).sort().join(", "), color: troubled.length ? (isDown && isIll ? "red" : "amber") : "" };
-}
-
-const isAddress = (name) => /^[\d.]+$|:/.test(name);
-
-function isInRange(address, range = "") {
-  const [first, bits] = range.split("/");
-  const block = (text) => Math.floor(text.split(".").reduce((total, part) => 256 * total + Number(part), 0) / 2 ** (32 - bits));
-  return block(address) === block(first);
-}
-
-/** Calls outside addresses by the names that were looked up for them, unless a program has that name. Merges the loopbacks. */
-export function withDnsNames(traffic, { status, services, programs }) {
-  const merged = (name) => addressesOf(name, status)[0];
-  const taken = new Set([...services, ...programs].map((row) => row.name));
-  const nameOf = (name, load) => (load.dns_name && !taken.has(load.dns_name) ? load.dns_name : merged(name));
-  return {
-    ...traffic,
-    links: traffic.links.map((link) => ({ ...link, client: merged(link.client), service: nameOf(link.service, link), address: link.service })),
-    services: traffic.services.map((load) => ({ ...load, name: nameOf(load.name, load) })),
-  };
-}
-
-/** What a destination without instances is. */
-function roleOf(links, range) {
-  if (links.some(({ address }) => isAddress(address) && !isInRange(address, range))) return "outside";
-  return links.every((link) => link.unresolved && link.unresolved === link.refusals && !link.connects) ? "unresolved name" : "no instance";
-}
-
-const labelOf = (row) => (row.part ? `${row.name}/${row.part}` : (row.name ?? row.vip));
+export const isAddress = (name) => /^[\d.]+$|:/.test(name);
 
 /** Only these become hyperlinks, whatever another host reports. */
 const LINK = /^http:\/\/[a-z0-9_.-]+\.localhost(:\d+)?$/;
 /** The links at which a browser reaches these nodes. */
 export const linksOf = (nodes) =>
   unique(nodes.flatMap((node) => node.instances).flatMap((row) => row.published ?? []).filter((text) => LINK.test(text)));
-
-/** Browsers and other programs outside AppSwitch have a loopback address. In a cluster it may be any host's. */
-const LOOPBACKS = ["127.0.0.1", "::1"];
-export const addressesOf = (name, status) => (!status.cluster && LOOPBACKS.includes(name) ? LOOPBACKS : [name]);
-export const displayName = (name, status) => (addressesOf(name, status) === LOOPBACKS ? "this machine" : name);
-
-/** Gives the parts of each running application the name of that `copy`. Included applications have longer names. */
-function noteCopies(nodes) {
-  const rowOf = (node) => node.instances[0] ?? node.programs[0];
-  const parts = nodes.filter((node) => rowOf(node)?.part);
-  const fileOf = (node) => [...node.tags].find((tag) => tag.startsWith("app.file=")) ?? rowOf(node).name;
-  for (const same of collect(parts, fileOf).values()) {
-    const [name] = same.map((node) => rowOf(node).name).sort((a, b) => a.length - b.length);
-    for (const node of same) node.copy = name;
-  }
-  // Only the traffic knows a part that has ended, or a port of the copy at which nothing listens.
-  const copies = new Map(parts.map((node) => [rowOf(node).name, node.copy]));
-  for (const node of nodes) if (!rowOf(node)) node.copy = copies.get(node.name.split("/")[0]);
-}
-
-/** Services, clients and other addresses, by name. */
-export function nodesOf({ status, services, programs, traffic }) {
-  const nodes = new Map();
-  function note(name, kind, host, tags = []) {
-    if (!nodes.has(name)) nodes.set(name, { name, kind, hosts: new Set(), tags: new Set(), instances: [], programs: [] });
-    const node = nodes.get(name);
-    if (host) node.hosts.add(host);
-    for (const tag of tags) node.tags.add(tag);
-    return node;
-  }
-  for (const row of services) note(labelOf(row), "service", row.host, row.tags).instances.push(row);
-  for (const row of programs) note(labelOf(row), "client", status.cluster?.name, row.tags).programs.push(row);
-  for (const link of traffic.links) note(link.client, "client", link.client_host);
-  for (const link of traffic.links) note(link.service, "address", null);
-  for (const [name, links] of collect(traffic.links, (link) => link.service)) {
-    const node = nodes.get(name);
-    if (node.kind !== "address") continue;
-    node.role = roleOf(links, status.range);
-    node.addresses = unique(links.map((link) => link.address).filter((address) => address !== name));
-  }
-  for (const node of nodes.values()) node.label = displayName(node.name, status);
-  noteCopies([...nodes.values()]);
-  return new Map([...nodes].sort(([a], [b]) => inOrder(a, b)));
-}
 
 /** What nodes can be grouped by: "host", and "KEY=" for each key of a tag. */
 export function groupings(nodes) {
@@ -168,7 +89,6 @@ function notIn(groups, nodes) {
 function bestGroups(nodes) {
   const largest = (groups) => Math.max(notIn(groups, nodes).length, ...groups.map((group) => group.members.length));
   const good = groupings(nodes)
-    .filter((by) => by !== "app.file=")
     .map((by) => groupsBy(nodes, by))
     .filter((groups) => groups.length <= BOXES && largest(groups) < 0.9 * nodes.length);
   return [...good, prefixGroups(nodes)].sort((a, b) => largest(a) - largest(b))[0];
@@ -193,12 +113,12 @@ function groupedBoxes(nodes, links) {
   return withOverflowGrouped([...groups.map(groupBox), ...notIn(groups, nodes).map(nodeBox)], links);
 }
 
-/** Keeps the largest groups, then nodes with refusals, then those with any traffic. All others share the last box. */
+/** Keeps the largest groups, then nodes that are not up, those with refusals, and those with any traffic. All others share the last box. */
 function withOverflowGrouped(boxes, links) {
   if (boxes.length <= BOXES) return boxes;
   const active = endsOf(links);
   const failing = endsOf(links.filter((link) => link.refusals));
-  const interest = ({ name }) => failing.has(name) + active.has(name);
+  const interest = ({ name, members }) => 3 * members.some((node) => node.health.color) + failing.has(name) + active.has(name);
   const ranked = [...boxes].sort((a, b) => b.members.length - a.members.length || interest(b) - interest(a));
   const kept = ranked.slice(0, BOXES - 1);
   const members = ranked.slice(BOXES - 1).flatMap((box) => box.members);
@@ -209,8 +129,10 @@ function withOverflowGrouped(boxes, links) {
 const endsOf = (links) => new Set(links.flatMap((link) => [link.client, link.service]));
 
 function matches(node, words) {
-  const addresses = node.instances.map((row) => `${row.vip}:${row.port}`);
-  const text = [node.name, node.label, ...node.tags, ...node.hosts, ...addresses, ...(node.addresses ?? [])].join("\n").toLowerCase();
+  const addresses = [...node.instances.map((row) => `${row.vip}:${row.port}`), ...node.programs.map((row) => row.vip), ...node.addresses];
+  const asInUrl = node.name.replace(/[._]/g, "-");
+  const texts = [node.name, asInUrl, node.label, node.health.text, ...linksOf([node]), ...node.tags, ...node.hosts, ...addresses];
+  const text = texts.join("\n").toLowerCase();
   return words.every((word) => text.includes(word));
 }
 

@@ -3,8 +3,9 @@
 import { byId } from "./dom.js";
 
 const MARGIN = { x: 24, y: 52 };
-/** The map gets smaller than this only when the user asks for it. */
+/** Below this scale, boxes lose their captions, and a box that is selected is enlarged. */
 const READABLE = 0.65;
+const SMALLEST = 0.05;
 const map = byId("map");
 let content = { width: 0, height: 0 };
 let view = { x: 0, y: 0, scale: 1 };
@@ -22,14 +23,11 @@ function show(next, byUser) {
   byId("view").setAttribute("transform", `translate(${view.x} ${view.y}) scale(${view.scale})`);
 }
 
-export function fit(least = READABLE) {
-  const [width, height] = [map.clientWidth, map.clientHeight];
-  const scale = Math.max(least, Math.min(1.25, fitting(content) || 1));
-  const x = Math.max(MARGIN.x, (width - scale * content.width) / 2);
-  show({ x, y: Math.max(MARGIN.y, (height - scale * content.height) / 2), scale }, scale < READABLE);
+/** Shows the whole map, however small it gets, because a box beyond the edge may be the one that is down. */
+export function fit() {
+  const scale = Math.max(SMALLEST, Math.min(1.25, fitting(content) || 1));
+  show({ x: (map.clientWidth - scale * content.width) / 2, y: (map.clientHeight - scale * content.height) / 2, scale }, false);
 }
-
-export const fitAll = () => fit(0.05);
 
 export function setContent(size) {
   content = size;
@@ -37,7 +35,7 @@ export function setContent(size) {
 }
 
 export function zoom(factor, x = map.clientWidth / 2, y = map.clientHeight / 2) {
-  const scale = Math.max(0.05, Math.min(3, view.scale * factor));
+  const scale = Math.max(SMALLEST, Math.min(3, view.scale * factor));
   const by = scale / view.scale;
   show({ x: x - by * (x - view.x), y: y - by * (y - view.y), scale }, true);
 }
@@ -56,13 +54,17 @@ map.addEventListener("pointermove", (event) => {
   pan(event.movementX, event.movementY);
 });
 
-// A box that the keyboard reaches comes into sight.
-byId("stage").addEventListener("focusin", ({ target }) => {
-  if (!target.matches(".box:focus-visible")) return;
-  const [box, all] = [target, map].map((element) => element.getBoundingClientRect());
+/** Brings a box into sight, at a size that can be read. */
+export function reveal(element) {
+  if (view.scale < READABLE) zoom(READABLE / view.scale);
+  const [box, all] = [element, map].map((each) => each.getBoundingClientRect());
   if (box.left < all.left || box.right > all.right || box.top < all.top || box.bottom > all.bottom) {
     pan((all.left + all.right - box.left - box.right) / 2, (all.top + all.bottom - box.top - box.bottom) / 2);
   }
+}
+
+byId("stage").addEventListener("focusin", ({ target }) => {
+  if (target.matches(".box:focus-visible")) reveal(target);
 });
 
 new ResizeObserver(() => setContent(content)).observe(byId("stage"));
