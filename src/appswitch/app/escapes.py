@@ -1,7 +1,11 @@
-"""Finds the escape sequences that matter when a program's terminal is shown on the user's. This module does no I/O."""
+"""Finds the escape sequences that matter to a log, or to the user's terminal that shows a program's. No I/O.
+
+Most output has only text and colours, which `has_commands` and `has_controls` tell much faster than any other pattern.
+"""
 
 import codecs
 import re
+from functools import lru_cache
 
 #: The numbers that Ctrl and these keys send.
 CTRL_C, CTRL_Z, CTRL_BRACKET = 3, 26, 29
@@ -9,6 +13,9 @@ CTRL_C, CTRL_Z, CTRL_BRACKET = 3, 26, 29
 #: The start of a sequence whose end has not been read yet.
 _INCOMPLETE = re.compile(rb"\x1b(?:\[[0-?]{0,64}[ -/]?|[\]P^_X][^\x07\x1b\n]*\x1b?|[ -/])?\Z")
 _MAX_INCOMPLETE = 4096
+_COMMAND = re.compile(rb"\x1b(?!\[[0-9;:]*+m)")
+_ORDINARY_BYTES = bytes([*b"\t\n\r\x1b", *range(0x20, 0x7F), *range(0x80, 0x100)])
+_C1_CONTROL = re.compile(rb"\xc2[\x80-\x9f]")
 _MODE_CHANGE = re.compile(rb"\x1b(?:\[(?:\?([0-9;]{1,64})([hl])|([<>=])([0-9;]{0,16})([um])|[0-9;]*r|[0-9] q)|[=>c])")
 _ALTERNATE_SCREENS = (47, 1047, 1049)
 #: The private modes that are on by default: wrapping, and the visible cursor.
@@ -42,14 +49,25 @@ def key_pattern(code: int) -> re.Pattern[bytes]:
     return re.compile(rb"\x%02x|\x1b\[%d;(?:5|69|133|197)(?::1)?u|\x1b\[27;5;%d~" % (code, character, character))
 
 
+@lru_cache(maxsize=1)
+def has_commands(output: bytes) -> bool:
+    """Return whether output has any sequence but colours. A terminal and its log both ask about the same output."""
+    return b"\x1b" in output and bool(_COMMAND.search(output))
+
+
+def has_controls(output: bytes) -> bool:
+    """Return whether UTF-8 has control characters other than tabs, returns, newlines and escapes."""
+    return bool(output.translate(None, _ORDINARY_BYTES) or (b"\xc2" in output and _C1_CONTROL.search(output)))
+
+
 def without_requests(output: bytes) -> bytes:
     """Return output for a terminal that is not to answer it, because another one does or has done so."""
-    return _REQUEST.sub(b"", output)
+    return _REQUEST.sub(b"", output) if has_commands(output) else output
 
 
 def answers(output: bytes) -> bytes:
     """Return what a plain terminal would type in reply. Without that, some programs wait or fail."""
-    return b"".join(_ANSWERS[request] for request in _ANSWERED.findall(output))
+    return b"".join(_ANSWERS[request] for request in _ANSWERED.findall(output)) if has_commands(output) else b""
 
 
 def since_clear(output: bytes) -> bytes:
@@ -69,7 +87,9 @@ class WholeSequences:
 
     def feed(self, data: bytes) -> bytes:
         data = self._incomplete + data
-        match = _INCOMPLETE.search(data, max(0, len(data) - _MAX_INCOMPLETE))
+        # The very last byte may be the first half of what ends a string.
+        start = data.rfind(b"\x1b", max(0, len(data) - _MAX_INCOMPLETE), len(data) - 1)
+        match = _INCOMPLETE.search(data, start if start >= 0 else max(0, len(data) - 1))
         self._incomplete = match[0] if match else b""
         return data[: match.start()] if match else data
 
@@ -84,7 +104,8 @@ class SandboxFilter:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
 
     def feed(self, data: bytes) -> bytes:
-        return _HARMFUL.sub("", self._decoder.decode(data)).encode()
+        data = self._decoder.decode(data).encode()
+        return _HARMFUL.sub("", data.decode()).encode() if has_commands(data) or has_controls(data) else data
 
 
 class TerminalModes:
@@ -101,7 +122,7 @@ class TerminalModes:
         return any(number in self._private for number in _ALTERNATE_SCREENS)
 
     def feed(self, output: bytes) -> None:
-        for match in _MODE_CHANGE.finditer(output):
+        for match in _MODE_CHANGE.finditer(output) if has_commands(output) else ():
             sequence = match[0]
             if match[1]:
                 self._set_private(match[1], is_on=match[2] == b"h")

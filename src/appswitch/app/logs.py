@@ -39,19 +39,14 @@ def clean(text: str) -> str:
     return CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2])
 
 
-def prefixed(prefix: str, text: str, suffix: str = "") -> str:
-    """Return each line of a text between a prefix and a suffix, and with a newline."""
-    return prefix + text.replace("\n", f"{suffix}\n{prefix}") + f"{suffix}\n"
-
-
 def append(directory: Path, key: str, lines: Iterable[LogLine]) -> None:
     """Append to the log that a part's instances share. Rotate it first if it would grow too large. Raises OSError."""
     current, previous = _paths(directory, key)
-    data = "".join(
-        prefixed(f"{stamp:.6f} {name} {_NOTE_MARK if note else _OUTPUT_MARK} ", text)
-        for stamp, name, text, note in lines
-    )
-    encoded = data.encode(errors="backslashreplace")
+    pieces = []
+    for stamp, name, text, is_note in lines:
+        prefix = f"{stamp:.6f} {name} {_NOTE_MARK if is_note else _OUTPUT_MARK} ".encode(errors="backslashreplace")
+        pieces += [prefix, text.encode(errors="backslashreplace").replace(b"\n", b"\n" + prefix), b"\n"]
+    encoded = b"".join(pieces)
     with suppress(FileNotFoundError):
         if os.path.getsize(current) + len(encoded) > MAX_LOG_SIZE:
             os.replace(current, previous)

@@ -102,10 +102,10 @@ class Printer:
         # A note comes from AppSwitch, such as "stopped", and not from the part itself.
         prefix = f"{line.name:<{self._width}} {'*' if line.is_note else '|'}"
         if not self._has_color:
-            text = logs.prefixed(f"{prefix} ", logs.COLOR.sub("", line.text))
-            return "\n".join(map(str.rstrip, text.split("\n")))
-        color = self._color_of(line.name)
-        return logs.prefixed(f"\x1b[{color}m{prefix}\x1b[{'0;1' if line.is_note else '0'}m ", line.text, "\x1b[0m")
+            text = f"{prefix} " + logs.COLOR.sub("", line.text).replace("\n", f"\n{prefix} ")
+            return "\n".join(map(str.rstrip, text.split("\n"))) + "\n"
+        start = f"\x1b[{self._color_of(line.name)}m{prefix}\x1b[{'0;1' if line.is_note else '0'}m "
+        return start + line.text.replace("\n", f"\x1b[0m\n{start}") + "\x1b[0m\n"
 
     def _color_of(self, name: str) -> int:
         return _COLORS[self._colors.setdefault(name, len(self._colors)) % len(_COLORS)]

@@ -110,3 +110,53 @@ def test_states_are_coloured_and_stay_aligned():
 def test_a_narrow_table_keeps_the_column_that_tells_rows_apart():
     rows = [["shop/db", "100.64.0.1", bound] for bound in ("0.0.0.0", "::")]
     assert table(["NAME", "VIP", "BOUND"], rows, 20, "BOUND VIP").split()[:2] == ["NAME", "BOUND"]
+
+
+LINES = st.lists(
+    st.sampled_from(["", "", " ", "a", "b 1", "é\t✓", "\x1b[31m", "\x1b[1mc\x1b[0m ", "⠙ d", "e\rf", "\x9b"])
+)
+
+
+@given(LINES, st.sampled_from(["", "x", "a\nb 1\n\x1b[2A", VITE_CLEARS]), st.sampled_from(["\n", "\r\n"]))
+def test_lines_that_are_read_together_are_logged_like_single_ones(lines, before, newline):
+    pieces = [line + newline for line in [*lines, "end"]]
+    assert run([before, "".join(pieces)]) == run([before, *pieces])
+
+
+def draw(*rows):
+    return "".join(f"\x1b[{number};1H\x1b[7m{row}\x1b[0m\x1b[K" for number, row in enumerate(rows, 1))
+
+
+FULL_SCREENS = {
+    "panes": (
+        [draw("┌─ Tasks ─┐", "│ web │ one", "│ api │ two", "└─────────┘")],
+        ["Tasks", "web", "api", "one", "two"],
+    ),
+    "single cells": (["\x1b[2;7Hworld\x1b[2;1Hhe\x1b[1Cl\x1b[3Gl\x1b[5Go"], ["hello world"]),
+    "wide characters": (["日本\x1b[1;5H語"], ["日本語"]),
+    "scrolling": ([draw("a", "b"), PAUSE, draw("b", "c"), PAUSE, "\x1b[1;2r\x1b[2;1H\nd"], ["a", "b", "c", "d"]),
+    "a repeated line": ([draw("GET /"), PAUSE, draw("GET /", "GET /")], ["GET /", "GET /"]),
+    "a clock": ([piece for n in range(9) for piece in (draw(f"⠙ up {n}s"), PAUSE)], ["⠙ up 0s"]),
+    "a redraw": ([draw("a"), PAUSE, "\x1b[2J", PAUSE, draw("a")], ["a"]),
+    "curses' lines": (["\x1b(0lqqk\r\nx\x1b(Bok\x1b(0x\x1b(B"], ["ok"]),
+}
+
+
+@pytest.mark.parametrize(("pieces", "expected"), FULL_SCREENS.values(), ids=FULL_SCREENS)
+def test_the_log_has_what_is_new_on_a_full_screen(pieces, expected):
+    pieces = ["before\n\x1b[?1049h", *pieces, "\x1b[?1049lafter\n"]
+    assert run(pieces)[0] == run(pieces, 1)[0] == ["before", *expected, "after"]
+
+
+COMMANDS = st.builds(
+    "\x1b[{};{}{}".format, *[st.sampled_from([0, 1, 3, 120, 99999])] * 2, st.sampled_from("HABCDGdKJXP@STMLbr")
+)
+
+
+@given(
+    st.lists(
+        COMMANDS | st.sampled_from(["x" * 120, "日", "\u0301", "\n", "\b", "\t", "\x1bM", "\x1b7", "\x1b8", PAUSE])
+    )
+)
+def test_any_drawing_gives_printable_lines(pieces):
+    assert all(line.isprintable() for line in run(["\x1b[?1049h", *pieces])[0])

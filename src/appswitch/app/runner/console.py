@@ -212,8 +212,9 @@ class Console:
             self._loop.forget(self._master)
             return False
         if data:
-            self._show(self._sequences.feed(data))
-            self.on_output(data)
+            output = self._sequences.feed(data)
+            self._show(output)
+            self.on_output(output)
         return bool(data)
 
     def _show(self, output: bytes) -> None:

@@ -10,6 +10,7 @@ import re
 from collections import deque
 from dataclasses import dataclass
 
+from appswitch.app import escapes
 from appswitch.app.logs import COLOR, CONTROL, ESCAPE
 from appswitch.app.runner.full_screen import FullScreen
 
@@ -24,16 +25,10 @@ _MAX_EMPTY_LINES = 4
 
 _COMMAND = re.compile(f"((?!{COLOR.pattern})(?:{ESCAPE.pattern})|{CONTROL.pattern})")
 _CURSOR_COMMAND = re.compile(r"\x1b\[([0-9]{0,5})[0-9;]*([A-Za-z])")
-#: The start of an escape sequence whose end has not been read yet.
-_INCOMPLETE = re.compile(r"\x1b(?:\[[0-?]{0,64}[ -/]?|[\]P^_X][^\x07\x1b\n]{0,4096}\x1b?|[ -/])?\Z")
-_MAX_INCOMPLETE = 4200
 _SCREEN_SWITCH = re.compile(r"\x1b\[\?(?:47|1047|1049)([hl])")
 _FULL_SCREEN_COMMAND = re.compile(rf"({ESCAPE.pattern}|[\x00-\x1f\x7f-\x9f])")
-#: What keeps a run of lines from being logged as it is: a control character, a command, or a spinner.
-_ORDINARY_BYTES = bytes([*b"\t\n\x1b", *range(0x20, 0x7F), *range(0x80, 0x100)])
-_NO_COLOR = re.compile(r"\x1b(?!\[[0-9;:]*+m)")
-_CONTROL_OR_BRAILLE = (re.compile(rb"\xc2[\x80-\x9f]"), re.compile(rb"\xe2[\xa0-\xa3]"))
-_BLANK_LINE = re.compile(r"\n(?:[^\S\n]|\x1b\[[0-9;:]*+m)++(?=\n)")
+_ENCODED_BRAILLE = re.compile(rb"\xe2[\xa0-\xa3]")
+_BLANK_LINE = re.compile(r"\n(?:[^\S\n]|\x1b\[[0-9;:]*+m)*+(?=\n)")
 _TOO_MANY_EMPTY_LINES = re.compile("\n" * (_MAX_EMPTY_LINES + 2) + "+")
 _BRAILLE = "\u2800-\u28ff"
 _SPINNER = rf"{_BRAILLE}◐-◓◴-◷|/\\\-"
@@ -44,14 +39,6 @@ _APPENDED_SPINNER = re.compile(rf"[^\s{_BRAILLE}][{_BRAILLE}]")
 _ONLY_SPINNER = re.compile(rf"\s*[{_SPINNER}]?\s*")
 #: What changes from one frame of an animation to the next: spinners, numbers, bars and dots.
 _ANIMATED = re.compile(rf"[{_SPINNER}\d\s.#=>─-▟]+")
-
-
-def _is_ordinary(text: str) -> bool:
-    """Return whether text has only lines and colours. Each test here is much faster than one pattern for all."""
-    data = text.encode()
-    if data.translate(None, _ORDINARY_BYTES) or ("\x1b" in text and _NO_COLOR.search(text)):
-        return False
-    return text.isascii() or not any(pattern.search(data) for pattern in _CONTROL_OR_BRAILLE)
 
 
 @dataclass(slots=True, eq=False)
@@ -71,7 +58,8 @@ class Screen:
 
     def __init__(self) -> None:
         self._decoder = codecs.getincrementaldecoder("utf-8")("replace")
-        self._incomplete = self._line = ""
+        self._sequences = escapes.WholeSequences()
+        self._line = ""
         self._has_returned = False  # the cursor is at the start of the line, so new text replaces it
         self._is_redrawn = False  # the cursor has moved back in this line
         self._is_flushed = False  # the start of this line has been reported already
@@ -107,16 +95,18 @@ class Screen:
 
     def feed(self, data: bytes) -> list[str]:
         """Process output, and return the lines that it completes."""
-        text = self._incomplete + self._decoder.decode(data)
-        end = match.start() if (match := _INCOMPLETE.search(text, max(0, len(text) - _MAX_INCOMPLETE))) else len(text)
-        self._incomplete = text[end:]
-        for index, piece in enumerate(_SCREEN_SWITCH.split(text[:end]) if "?" in text else [text[:end]]):
+        data = self._sequences.feed(data)
+        has_commands = escapes.has_commands(data)
+        has_spinner = not data.isascii() and _ENCODED_BRAILLE.search(data)
+        is_ordinary = not (has_commands or has_spinner or escapes.has_controls(data))
+        text = self._decoder.decode(data)
+        for index, piece in enumerate(_SCREEN_SWITCH.split(text) if has_commands else [text]):
             if index % 2:
                 self._switch_screen(to_full=piece == "h")
             elif self._full_screen:
                 self._draw(self._full_screen, piece)
             else:
-                self._feed_lines(piece)
+                self._feed_lines(piece, is_ordinary=is_ordinary)
         return self._take_output()
 
     def flush(self) -> list[str]:
@@ -136,17 +126,21 @@ class Screen:
         lines, self._output = self._output, []
         return lines
 
-    def _feed_lines(self, text: str) -> None:
-        first, *others = text.replace("\r\n", "\n").split("\n", 1)
+    def _feed_lines(self, text: str, *, is_ordinary: bool) -> None:
+        """`is_ordinary` says that the text has no commands but colours and returns, and no spinner."""
+        text = text.replace("\r\n", "\n") if "\r" in text else text
+        first, *complete = text.split("\n")
         self._feed_line(first)
-        for rest in others:
-            self._end_line()
-            complete, newline, last = rest.rpartition("\n")
-            if newline and not self._add_ordinary_rows(complete):
-                for line in complete.split("\n"):
-                    self._feed_line(line)
-                    self._end_line()
-            self._feed_line(last)
+        if not complete:
+            return
+        last = complete.pop()
+        self._end_line()
+        has_returns = text.find("\r", len(first), len(text) - len(last)) >= 0
+        if not is_ordinary or has_returns or not self._add_rows_at_once(complete, text):
+            for line in complete:
+                self._feed_line(line)
+                self._end_line()
+        self._feed_line(last)
 
     def _feed_line(self, line: str) -> None:
         for index, piece in enumerate([line] if line.isprintable() else _COMMAND.split(line)):
@@ -155,29 +149,29 @@ class Screen:
             elif piece:
                 self._write(piece)
 
-    def _add_ordinary_rows(self, text: str) -> bool:
-        """Add whole lines at once, as `_feed_line` would one by one. Return False if they need that."""
-        if self._held or self._rows_to_redraw or not _is_ordinary(text):
-            return False
-        text = _BLANK_LINE.sub("\n", f"\n{text}\n")[1:-1]
-        inner = text.strip("\n")
-        lines = inner.split("\n")
-        if not inner or max(map(len, lines)) > MAX_LINE:
+    def _add_rows_at_once(self, lines: list[str], text: str) -> bool:
+        """Add ordinary lines of `text`, as `_feed_line` would one by one. Return False if they need that."""
+        if self._held or self._rows_to_redraw or not lines or max(map(len, lines)) > MAX_LINE:
             return False
         if self._erased and any(_ScreenRow(line).words in self._erased for line in lines[: 3 * ROWS]):
             return False
-        for _ in range(len(text) - len(text.lstrip("\n"))):
-            self._end_line()
-        self._add_row(lines[0])
-        rows = list(map(_ScreenRow, lines[1:][-3 * ROWS :]))
-        self._rows += rows
-        self._reported += [row for row in rows if row.text]
-        if "" in lines:
-            lines = _TOO_MANY_EMPTY_LINES.sub("\n", inner).split("\n")
-        self._output += lines[1:]
         if len(lines) > 3 * ROWS:  # whatever was erased is out of sight
             self._erased = {}
-        for _ in range(len(text) - len(text.rstrip("\n"))):
+        empty_before = empty_after = 0
+        if _BLANK_LINE.search(text):
+            block = _BLANK_LINE.sub("\n", "\n".join(["", *lines, ""]))[1:-1]
+            if not block.strip("\n"):
+                return False
+            empty_before, empty_after = len(block) - len(block.lstrip("\n")), len(block) - len(block.rstrip("\n"))
+            lines = _TOO_MANY_EMPTY_LINES.sub("\n", block.strip("\n")).split("\n")
+        for _ in range(empty_before):
+            self._end_line()
+        self._add_row(lines[0])
+        rows = list(map(_ScreenRow, lines[max(1, len(lines) - 3 * ROWS) :]))
+        self._rows += rows
+        self._reported += [row for row in rows if row.text]
+        self._output += lines[1:]
+        for _ in range(empty_after):
             self._end_line()
         return True
 
