@@ -71,6 +71,8 @@ def number_of_version(version: object) -> int:
 
 #: A runner's status has these flags. Without them, a command of 0.9.0 asks the user to restart the application.
 RUNNER_FLAGS = dict.fromkeys(("input", "reconnect", "hostnames", "dialers", "variables"), True)
+#: The status of its runners lacks these keys. Its commands tell no release, and take only one line in each text.
+RUNNER_STATUS = {"terminal": False, "exit_code": None}
 
 
 def number_of_runner(status: dict[str, object]) -> int:

@@ -89,9 +89,10 @@ class Session:
         self.send("input", text=line.decode("latin-1"))
 
     def notify(self, op: str, **fields: object) -> None:
-        """Send a message that the runner does not answer."""
+        """Send a message about the start command's terminal, if it has one. The runner does not answer."""
         with suppress(OSError):
-            wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
+            if self.has_terminal:
+                wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
 
     def view(self, on_output: Callable[[bytes], None], on_suspend: Callable[[], None]) -> None:
         """Receive the output of the start command's terminal, beginning with any that has arrived already."""
@@ -199,7 +200,8 @@ class Session:
         self.is_removing, self.roots_run_dir = event["removing"], event["roots_run_dir"]
         self.deploy = DeployStatus.from_json(event["deploy"])
         self.sandbox_digest, self.docker_digest = event["sandbox"], event["docker"]
-        self.has_terminal, self.exit_code = event.get("terminal", False), event.get("exit_code")
+        event = previous_release.RUNNER_STATUS | event
+        self.has_terminal, self.exit_code = event["terminal"], event["exit_code"]
 
     def _on_closed(self) -> None:
         self.is_closed = True

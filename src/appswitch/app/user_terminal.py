@@ -19,6 +19,10 @@ from appswitch.app.output import OutputClosed, Printer, write_all
 from appswitch.app.session import Session
 
 DETACH_KEY_NAME = "Ctrl-]"
+WITHOUT_TERMINAL = (
+    "the command was started without a terminal, so it gets only whole lines: for single keys, run "
+    "`appswitch app down`, then `appswitch app up` here"
+)
 _DETACH_KEY = escapes.key_pattern(escapes.CTRL_BRACKET)
 #: The signals that would end this process without restoring the terminal, unless the command handles them.
 _FATAL_SIGNALS = (signal.SIGHUP, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)

@@ -13,7 +13,7 @@ class UsersTerminal:
         self._master, self._slave = pty.openpty()
         self.resize(size)
         self._initial_modes = termios.tcgetattr(self._slave)
-        self._unread = self.output = b""
+        self._unread, self.output = bytearray(), bytearray()
 
     def start(self, folder, *words, shell=None, **keywords):
         """Start a command as the session's leader, or as "$@" in the script of a shell that has job control."""
@@ -29,13 +29,15 @@ class UsersTerminal:
 
     def expect(self, wanted):
         """Read up to and including some text, and return what came before it."""
-        while wanted not in self._unread:
+        searched = 0
+        while self._unread.find(wanted, searched) < 0:
+            searched = max(0, len(self._unread) - len(wanted))
             assert select.select([self._master], [], [], DEADLINE)[0], (wanted, self._unread[-2000:])
             data = os.read(self._master, 65536)
             self._unread += data
             self.output += data
         before, _, self._unread = self._unread.partition(wanted)
-        return before
+        return bytes(before)
 
     @property
     def is_restored(self):

@@ -1,6 +1,8 @@
 """A start command has a terminal, which a foreground `app up` and `app attach` show on the user's."""
 
+import itertools
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -9,7 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from support import modes
 from support.program import wait_until
+from support.released import Versions
 from system.app.fixtures import folder_on, own_host
 from system.app.terminals import UsersTerminal
 
@@ -18,6 +22,7 @@ __all__ = ["folder_on", "own_host"]
 pytestmark = pytest.mark.slow
 
 CTRL_C, CTRL_Z, DETACH = b"\x03", b"\x1a", b"\x1d"
+NUMBERS = itertools.count()
 LEAVES_FULL_SCREEN = b"\x1b[?1000l\x1b[?25h\x1b[?1049l"
 
 
@@ -28,8 +33,8 @@ def terminal():
 
 
 @pytest.fixture
-def shop(own_host, folder_on, request):
-    folder = folder_on(own_host, request.node.name[5:25].replace("_", "-").strip("-") + str(id(request) % 997))
+def shop(own_host, folder_on):
+    folder = folder_on(own_host, f"shop{next(NUMBERS)}")
     shutil.copy(Path(__file__).parent / "src/terminal_user.py", folder.path)
     return folder
 
@@ -240,14 +245,60 @@ def test_a_debugger_is_found_answered_and_left(shop, terminal, python):
     assert "SIGKILL" not in shop.app("down").stderr
 
 
+@pytest.mark.extended
+def test_up_shows_all_of_a_flood_and_a_stuck_attach_holds_nothing_back(shop, terminal, command):
+    user, stuck = terminal(), terminal()
+    user.start(shop, "up", *command("flood"))
+    user.expect(b" is up")
+    stuck.start(shop, "attach")
+    stuck.expect(b"waiting")
+    user.type(b"\r")
+    output = user.expect(b"all written")
+    assert re.findall(rb" {70,}(\d+)", output) == [b"%d" % number for number in range(100_000)]
+    assert len(stuck.expect(b"all written")) < len(output) / 2
+    assert shop.app("logs", "--tail", "2").stdout == f"main | {99_999:>79}\nmain | all written\n"
+
+
+@pytest.mark.extended
+def test_a_command_keeps_its_terminal_when_a_script_restarts_it(shop, terminal):
+    line = f"test -t 0 && echo has-terminal; exec {' '.join(shop.serving(3000))}"
+    assert terminal().start(shop, "up", "-d", "--", line).wait() == 0
+    shop.app("up", "-d")
+    assert "main | has-terminal" in shop.app("restart").stderr
+    assert "main | has-terminal" not in shop.app("up", "-d", "--", f"{line} # changed").stderr
+
+
+@pytest.mark.extended
+def test_the_previous_release_and_this_one_exchange_lines(shop, terminal, command, appswitch_command, public):
+    previous = Versions(appswitch_command, public).released(modes.ORDINARY)
+    as_previous = ["sh", "-c", f'shift; exec {previous} "$@"', "-"]
+    shop.app("up", "-d", *command("question"), under=as_previous)
+    user = terminal()
+    up = user.start(shop, "up")
+    user.expect(b"without a terminal")
+    user.type(b"ann\n")
+    user.expect(b"main | hello ann")
+    user.type(CTRL_C)
+    assert up.wait() == 0
+
+    line = "while sleep 0.1; do printf 'one\\ntwo\\n'; done"
+    user.start(shop, "up", "--", line)
+    user.expect(b"one\r\ntwo")
+    follower = shop.start("logs", "--follow", "--tail", "0", under=as_previous)
+    follower.wait_output("main | one\nmain | two\n")
+
+
 @pytest.mark.security
 def test_a_sandbox_can_only_draw_on_the_users_terminal(shop, terminal, command):
     user = terminal()
-    up = user.start(shop, "up", "--sandbox", *command("escapes"))
+    up = user.start(shop, "up", "--sandbox", *command("escapes"), shell='"$@"; echo "suspended:$?"; fg')
     output = user.expect(b"\x1b[31mred\x1b[0m")
     assert not {0x1B, 0x05, 0x9B, 0x9D}.intersection(output.replace(b"\x1b[0m", b""))
     user.type(b"k")
     user.expect(b"key:6b")
+    user.type(CTRL_Z)
+    user.expect(b"suspended:148")
+    user.expect(b"continued")
     user.type(CTRL_C)
     user.expect(b"main * stopped")
     assert (up.wait(), user.is_restored) == (130, True)

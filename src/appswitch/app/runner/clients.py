@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
+from appswitch import previous_release
 from appswitch.app.logs import LogLine
 from appswitch.control import wire
 from appswitch.linux.events.event_loop import EventLoop
@@ -56,7 +57,7 @@ class CommandConnection:
     def begin_answer(self, request: wire.Message) -> None:
         """Count a request, and note which parts it follows."""
         self.answered += 1
-        self._takes_blocks = "release" in request
+        self._takes_blocks = request.get("release", previous_release.NUMBER) != previous_release.NUMBER
         if isinstance(follows := request.get("follow", self.follows), list | None):
             self.follows = follows
 

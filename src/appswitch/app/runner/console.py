@@ -46,10 +46,11 @@ def read_batch(fd: int) -> bytes:
 
 @contextmanager
 def _from_background() -> Iterator[None]:
-    """Let this process change the terminal although another group has it."""
+    """Let this process change the terminal although another group has it. A job may have made that impossible."""
     mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTOU])
     try:
-        yield
+        with suppress(termios.error):
+            yield
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
@@ -76,7 +77,7 @@ class Console:
         self._recent = self._unsent = b""
         self.on_output: Callable[[bytes], None] = lambda _: None
         self._size_timer, self._awaits_redraw = Timer(loop, self._apply_size), False
-        self._events = select.EPOLLIN
+        self._events, self._has_hung_up = select.EPOLLIN, False
         loop.watch(self._master, self._events, self._on_ready)
 
     # the job ----------------------------------------------------------------------------------------
@@ -190,7 +191,7 @@ class Console:
         """A slow terminal of `up` holds the job back, as it would natively. One of `attach` misses output instead."""
         is_held_back = any(viewer.holds and viewer.is_behind for viewer in self.viewers)
         events = (0 if is_held_back else select.EPOLLIN) | (select.EPOLLOUT if self._unsent else 0)
-        if events != self._events:
+        if events != self._events and not self._has_hung_up:
             self._events = events
             self._loop.change(self._master, events)
 
@@ -210,6 +211,7 @@ class Console:
             data = read_batch(self._master)
         except EOFError:  # a program has hung up the terminal
             self._loop.forget(self._master)
+            self._has_hung_up = True
             return False
         if data:
             output = self._sequences.feed(data)

@@ -55,13 +55,16 @@ class JobControl:
         return self._console is not None and client in self._console.viewers and self._inputs.has_terminal
 
     def on_up(self, client: CommandConnection, request: Mapping[str, Any]) -> None:
-        """Choose the input of the processes that an accepted request starts. `app restart` keeps the last choice."""
+        """Choose the input of the processes that an accepted request starts."""
         plan, terminal = self._runner.plan, request.get("terminal")
-        if not start_command.is_command(plan.file) or request.get("spares_others"):
+        if not start_command.is_command(plan.file):
             return
         is_attached = not request.get("linger")
         if not terminal or request.get("for_command") or (is_attached and not terminal["shows_output"]):
-            self._inputs.console = self._console if self._console and self._console.viewers else None
+            is_restart = request.get("spares_others")
+            keeps_process = any(each.child and not each.update for each in self._runner.all_instances())
+            if not (is_restart or keeps_process or (self._console and self._console.viewers)):
+                self._inputs.console = None
             return
         with suppress(OSError):  # no terminal is available, so the command gets a pipe
             self._console = self._console or Console(self._loop, is_sandboxed=plan.sandbox is not None)

@@ -66,8 +66,20 @@ def question():
         time.sleep(600)
 
 
+def flood():
+    """Print far more than all buffers hold, once a key or a line has come."""
+    with listen():
+        say("waiting")
+        os.read(0, 1)
+        for start in range(0, 100_000, 1000):
+            os.write(1, "".join(f"{number:>79}\n" for number in range(start, start + 1000)).encode())
+        say("all written")
+        time.sleep(600)
+
+
 def escapes():
     """Send what would reach beyond the screen, also in pieces and with the controls of eight bits."""
+    signal.signal(signal.SIGCONT, lambda *_: say("continued"))
     tty.setcbreak(0)
     for piece in (
         b"\x1b]52;c;ZXZpbA==\x07\x1b]0;title\x07\x1b[21t\x1bP$q;evil\x1b\\\x05\xc2\x9d52;c;?\x07\x9b21t\x1b",

@@ -13,13 +13,14 @@ from contextlib import closing, suppress
 from appswitch.app import access, keyboard, logs, plan, status
 from appswitch.app.copy.apply import handling_signals
 from appswitch.app.copy.locate import Locator
+from appswitch.app.file import start_command
 from appswitch.app.file.document import format_names
 from appswitch.app.keyboard import Keyboard, PipedInput
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.session import Session
 from appswitch.app.store.state import StateDir
-from appswitch.app.user_terminal import DETACH_KEY_NAME, MessagePrinter, UserTerminal
+from appswitch.app.user_terminal import DETACH_KEY_NAME, WITHOUT_TERMINAL, MessagePrinter, UserTerminal
 from appswitch.cli.commands.app import arguments
 from appswitch.cli.main import print_stderr
 from appswitch.cli.parsing.options import Values
@@ -46,9 +47,12 @@ def attach(values: Values, args: list[str]) -> int:
         session.send("watch", follow=keys)
         session.wait(lambda: True)
         with suppress(KeyboardInterrupt), handling_signals(_interrupt, [signal.SIGINT]):
-            if session.has_terminal and keyboard.has_terminal(0) and keyboard.has_terminal(1):
+            is_on_terminal = keyboard.has_terminal(0) and keyboard.has_terminal(1)
+            if is_on_terminal and session.has_terminal:
                 _attach_terminal(session, keys, output)
             else:
+                if is_on_terminal and start_command.is_command(session.file):
+                    print_stderr(WITHOUT_TERMINAL)
                 _attach_lines(copy, session, keys, output)
     if session.is_closed or not _running(session, keys):
         return print_stderr(f"{format_names(keys)} no longer {'runs' if len(keys) == 1 else 'run'}")

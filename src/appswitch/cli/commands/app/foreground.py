@@ -14,7 +14,7 @@ from appswitch.app.keyboard import Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.session import Session
-from appswitch.app.user_terminal import MessagePrinter, UserTerminal
+from appswitch.app.user_terminal import WITHOUT_TERMINAL, MessagePrinter, UserTerminal
 from appswitch.cli.commands.app import plain_urls, stop
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.model.apps.url_names import localhost_url
@@ -131,12 +131,14 @@ def start_attached(
 
     def open_keyboard() -> Keyboard:
         if plan.command and keyboard.has_terminal(0) and keyboard.has_terminal(1):
+            if not session.has_terminal and not session.deploy.keys:
+                print_stderr(WITHOUT_TERMINAL)
             printer.terminal = UserTerminal(session, can_detach=False)
         return printer.terminal or Keyboard(session.send_line)
 
     def is_over() -> bool:
         """Return whether a start command has ended, while the runner continues for another command."""
-        has_ended = all(row.state in _ENDED_STATES and not row.pid for row in session.rows)
+        has_ended = all(row.state in _ENDED_STATES and not row.pid for row in session.rows if row.key in own_keys)
         return bool(plan.command) and has_ended and not session.is_ending and not session.deploy.keys
 
     def has_stopped() -> bool:

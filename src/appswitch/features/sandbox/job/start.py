@@ -33,7 +33,7 @@ class SandboxJob:
             is_interactive=_is_interactive(),
             leads_group=os.getpgrp() == os.getpid(),
             has_signal_scope=landlock.is_available(landlock.SIGNALS_ABI),
-            outlasts_terminal=self._keeps and not is_part,  # a part's terminal is the runner's, and has no input
+            outlasts_terminal=self._keeps and not is_part,  # a part's terminal is the runner's, not the user's
         )
         self._arrangement = job_control.arrangement(facts, argv)
         #: Whether the sandbox may open the caller's terminal.
