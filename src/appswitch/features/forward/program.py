@@ -4,6 +4,7 @@ It imports everything at its start, so that an upgrade cannot affect it, and use
 """
 
 import _socket
+import asyncio
 import ipaddress
 import json
 import os
@@ -23,6 +24,7 @@ from appswitch.features.forward.target import ForwardTarget, TargetStatus
 from appswitch.features.forward.tunnel import Tunnel
 from appswitch.features.forward.tunnel_client import TunnelClient
 from appswitch.gateway.splice import Splices
+from appswitch.linux.events.async_loop import AsyncLoop
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import forked
 from appswitch.peer.tcp import reset
@@ -30,6 +32,7 @@ from appswitch.switch.processes import set_process_name
 
 #: Seconds for which a forwarder with a name keeps serving its open connections after SIGTERM.
 _STOP_TIMEOUT = 5.0
+_STOP_INTERVAL = 0.02
 
 _OnStatus = Callable[[int, TargetStatus], None]
 
@@ -46,42 +49,32 @@ def _run(arguments: Sequence[str]) -> None:
     if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     try:
-        if job.is_far_end:
-            _FarEnd(EventLoop(), job).run()
-        else:
-            _serve(EventLoop(), job)
+        AsyncLoop().run(partial(_serve_far_end if job.is_far_end else _serve, job))
     except ForwardError as error:
         reporter.print_stderr(str(error))
         os._exit(1)
 
 
-def _serve(loop: EventLoop, job: Job) -> None:
+async def _serve(job: Job, loop: AsyncLoop) -> None:
     """Forward the clients of the job's ports until SIGTERM."""
-    signals = _watch_sigterm(loop)
+    is_terminated = asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, is_terminated.set)
     on_status = reporter.Reporter(loop, job).on_status
     backend: ForwarderBackend = (
         TunnelClient(loop, job, on_status, reporter.warn) if job.via else _DirectClient(loop, job, on_status)
     )
     listeners = ForwarderPorts(loop, job, backend, reporter.warn)
-    while not signals:
-        loop.turn()
+    await is_terminated.wait()
     if not job.listeners:
         listeners.close()
         deadline = loop.now() + _STOP_TIMEOUT
-        while backend.count and (remaining := deadline - loop.now()) > 0:
-            loop.turn(remaining)
+        while backend.count and loop.now() < deadline:
+            await asyncio.sleep(_STOP_INTERVAL)
     listeners.report_losses()
 
 
-def _watch_sigterm(loop: EventLoop) -> list[int]:
-    """Return a list that grows, in a turn of the loop, when SIGTERM arrives."""
-    received: list[int] = []
-    readable, writable = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-    signal.set_wakeup_fd(writable)
-    signal.signal(signal.SIGTERM, lambda *_: None)
-    signal.siginterrupt(signal.SIGTERM, False)
-    loop.on_readable(readable, lambda: received.extend(os.read(readable, 64)))
-    return received
+async def _serve_far_end(job: Job, loop: AsyncLoop) -> None:
+    await _FarEnd(loop, job).is_closed.wait()
 
 
 def _start_targets(loop: EventLoop, job: Job, on_status: _OnStatus) -> list[ForwardTarget]:
@@ -131,18 +124,13 @@ class _FarEnd:
     """Connects each stream of the tunnel on standard input and output to its target."""
 
     def __init__(self, loop: EventLoop, job: Job) -> None:
-        self._loop = loop
-        self._is_open = True
+        self.is_closed = asyncio.Event()
         self._tunnel = Tunnel(loop, 0, 1, self._on_frame, self._on_close)
         self._targets = _start_targets(loop, job, self._on_status)
         self._tunnel.send(FrameKind.PARTS, 0, json.dumps(job.parts).encode())
 
-    def run(self) -> None:
-        while self._is_open:
-            self._loop.turn()
-
     def _on_close(self, _reason: str) -> None:
-        self._is_open = False
+        self.is_closed.set()
 
     def _on_status(self, index: int, status: TargetStatus) -> None:
         self._tunnel.send(FrameKind.STATUS, index, bytes([status.is_mistake]) + status.failure.encode())

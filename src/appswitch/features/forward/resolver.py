@@ -1,13 +1,13 @@
 """Looks a name up with the C library in a thread, so that a slow DNS server does not delay open connections."""
 
 import _socket
+import asyncio
 import os
 import socket
-import threading
 from collections.abc import Callable, Sequence
+from concurrent.futures.thread import ThreadPoolExecutor
 
 from appswitch.features.forward.job import LOCALHOST
-from appswitch.linux.events.event_loop import EventLoop
 
 #: The most addresses of one name that a connect tries.
 _MAX_ADDRESSES = 32
@@ -25,36 +25,18 @@ def addresses_of(host: str, flags: int = 0) -> list[str]:
 class Resolver:
     """Resolves one host. It has no cache, because the switch's honours TTLs and renews an allow list's grants."""
 
-    def __init__(self, loop: EventLoop, host: str) -> None:
+    def __init__(self, host: str) -> None:
         self._host = host
-        self._addresses = ["127.0.0.1", "::1"] if host == LOCALHOST else addresses_of(host, socket.AI_NUMERICHOST)
-        self._is_address = bool(self._addresses)
-        #: The callers that share the lookup in progress.
-        self._waiting: list[Callable[[Sequence[str]], None]] = []
-        if not self._is_address:
-            self._wanted = threading.Semaphore(0)
-            self._done = os.eventfd(0, os.EFD_CLOEXEC)
-            loop.on_readable(self._done, self._deliver)
-            threading.Thread(target=self._look_up, daemon=True).start()
+        self._fixed = ["127.0.0.1", "::1"] if host == LOCALHOST else addresses_of(host, socket.AI_NUMERICHOST)
+        self._thread = ThreadPoolExecutor(1)
+        #: The last lookup. Callers share it while it is in progress.
+        self._lookup: asyncio.Future[list[str]] | None = None
 
     def resolve(self, callback: Callable[[Sequence[str]], None]) -> None:
         """Call `callback` with the result of `addresses_of`, now or in a later turn of the loop."""
-        if self._is_address:
-            callback(self._addresses)
+        if self._fixed:
+            callback(self._fixed)
             return
-        if not self._waiting:
-            self._wanted.release()
-        self._waiting.append(callback)
-
-    def _look_up(self) -> None:
-        while self._wanted.acquire():
-            self._addresses = addresses_of(self._host)
-            os.eventfd_write(self._done, 1)
-
-    def _deliver(self) -> None:
-        os.eventfd_read(self._done)
-        addresses = self._addresses
-        callbacks = self._waiting
-        self._waiting = []
-        for callback in callbacks:
-            callback(addresses)
+        if self._lookup is None or self._lookup.done():
+            self._lookup = asyncio.wrap_future(self._thread.submit(addresses_of, self._host))
+        self._lookup.add_done_callback(lambda lookup: callback(lookup.result()))

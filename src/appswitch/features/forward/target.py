@@ -52,7 +52,7 @@ class ForwardTarget:
         self._forward = forward
         self._is_own = is_own
         self._on_status = on_status
-        self._resolver = Resolver(loop, job.hosts.get(forward.target, forward.host))
+        self._resolver = Resolver(job.hosts.get(forward.target, forward.host))
         self._status: TargetStatus | None = None
         self._succeeded_at = 0.0
         self._next_probe = Timer(loop, partial(self.connect, None))
