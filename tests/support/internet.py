@@ -54,6 +54,8 @@ class Internet(Hosts):
         self.records: dict[str, list[str]] = {}
         self.ttl = 0
         self.asked: list[str] = []
+        #: Queries over UDP that contain this label get no answer.
+        self.dead_zone: bytes | None = None
         self.outside = Namespace()
         self._bridges[0].ip(f"link add outside type veth peer name eth0 netns {self.outside.path}")
         self._bridges[0].ip("link set outside master lab0 up")
@@ -132,7 +134,8 @@ class Internet(Hosts):
 
         def on_datagram(sock: socket.socket) -> None:
             data, peer = sock.recvfrom(65536)
-            sock.sendto(over_udp(data), peer)
+            if port != 53 or self.dead_zone is None or self.dead_zone not in data:
+                sock.sendto(over_udp(data), peer)
 
         self._selector.register(listener, selectors.EVENT_READ, on_connection)
         self._selector.register(datagrams, selectors.EVENT_READ, on_datagram)

@@ -24,6 +24,16 @@ RUN_MODULES = (
     "idna",
     "stringprep",
     "unicodedata",
+    # asyncio, for the router, and for the proxy of a window that a part opens.
+    "_asyncio",
+    "_contextvars",
+    "_interpreters",
+    "_ssl",
+    "asyncio",
+    "concurrent",
+    "contextvars",
+    "selectors",
+    "ssl",
 )
 #: Those that the switch's processes import late, directly or through one another.
 SWITCH_MODULES = (
@@ -35,18 +45,9 @@ SWITCH_MODULES = (
     # HTTP/2 at an opened port.
     "hpack",
     # The router.
-    "_asyncio",
     "_cffi_backend",
-    "_contextvars",
-    "_interpreters",
-    "_ssl",
-    "asyncio",
     "bcrypt",
-    "concurrent",
-    "contextvars",
     "cryptography",
-    "selectors",
-    "ssl",
     # The API.
     "calendar",
     "email",

@@ -7,6 +7,7 @@ import shutil
 import signal
 import socket
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -78,6 +79,17 @@ class Desktop:
         variables = {"PATH": f"{self.bin}:{self.host.environment()['PATH']}", "BROWSER": browser}
         return folder.app("browse", *words, status=status, env=variables | (env or {}))
 
+    def browse_under_policy(self, folder, browser, path, policy, *words):
+        """Start `browse` on a machine that has a file with this policy at `path` below /etc."""
+        added = Path(tempfile.mkdtemp(dir=self.host.base))
+        added.chmod(0o755)
+        (added / path).parent.mkdir(parents=True)
+        (added / path).write_text(json.dumps(policy))
+        script = f'mount -t overlay overlay -o lowerdir={added}:/etc /etc && exec "$@"'
+        become = ["setpriv", f"--reuid={self.user.uid}", f"--regid={self.user.gid}", "--clear-groups"]
+        argv = ["sh", "-c", script, "sh", *become, str(self.host._command(self.user)), "app", "browse", *words]
+        return self.host.start(argv, "browse", modes.MYSELF, {"BROWSER": str(self.bin / browser)}, cwd=folder.path)
+
     def proxy(self, folder, *words, env=None):
         """Start `browse --proxy-only`, and return the command and its port."""
         command = folder.start("browse", "--proxy-only", *words, env=env)
@@ -93,6 +105,14 @@ class Desktop:
         except OSError:
             sock.close()
             raise
+        return sock
+
+    def tunnel(self, port, host, server_port):
+        """Return a connection to a server through the proxy at this port."""
+        sock = self.connect(port)
+        sock.sendall(socks_request(host, server_port))
+        with sock.makefile("rb") as stream:
+            assert stream.read(12)[:4] == b"\5\0\5\0"
         return sock
 
     def get(self, port, url, *options, person=None, host=None):
@@ -117,7 +137,7 @@ class Desktop:
 
     def close_browsers(self, number=signal.SIGKILL):
         """Signal the first process of each browser, and with SIGKILL all the others too. Wait until they are gone."""
-        words = ("--user-data-dir=", "--profile", "-contentproc", "crashpad", "crashhelper")
+        words = ("--user-data-dir=", "--profile", "firefox-esr", "-contentproc", "crashpad", "crashhelper")
 
         def are_gone():
             for pid in (pids := self.processes(*words)):
@@ -177,6 +197,16 @@ def desktop(request):
     made = request.getfixturevalue(getattr(request, "param", "own_desktop"))
     yield made
     made.reset()
+
+
+def socks_request(host, port):
+    """Return a client's greeting and its request."""
+    return b"\5\1\0" + b"\5\1\0\3" + bytes([len(host)]) + host.encode() + port.to_bytes(2)
+
+
+def seen(folder):
+    """Return the names of the requests for /seen that the servers in this folder have got."""
+    return (folder / "seen").read_text().split()
 
 
 def result(folder, name):

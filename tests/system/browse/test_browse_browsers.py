@@ -1,6 +1,9 @@
 """`app browse` with real Chromium and Firefox. Their pages post what they have reached to their own servers."""
 
+import contextlib
 import json
+import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -10,7 +13,8 @@ import pytest
 from support.internet import RESOLVER, SEARCH_DOMAIN, destinations
 from support.needs import need
 from support.program import wait_until
-from system.browse.desktop import ALLOWED, desktop, own_desktop, result
+from system.browse import marionette
+from system.browse.desktop import ALLOWED, desktop, own_desktop, result, seen
 
 __all__ = ["desktop", "own_desktop"]
 
@@ -69,6 +73,80 @@ def test_each_window_has_its_copys_localhost(desktop, browser, certificates):
 
     desktop.browse(shop, "/session.html", browser=browser)
     assert result(shop.path, "session") == {"cookie": ""}
+
+
+@pytest.mark.security
+def test_an_outside_page_can_only_send_its_user_to_localhost(desktop, browser):
+    shop = desktop.copy("shop", ["0.0.0.0 8000"])
+    shop.app("up", "-d")
+    desktop.lab.records["own.example"] = ["127.0.0.1"]
+    desktop.browse(shop, "http://allowed.example:7001/stranger.html", browser=browser)
+    assert result(shop.path, "own") == {"post": "shop", "websocket": "shop"}
+    assert seen(shop.path) == ["form", "link", "oauth", "own-page"]
+
+
+@pytest.mark.extended
+def test_the_window_survives_firefoxs_own_restart(desktop):
+    shop, fix = desktop.copy("shop"), desktop.copy("fix")
+    fix.app("up", "-d")
+    desktop.install_real("firefox", *_HEADLESS["firefox"])
+    desktop.browse(fix, "/session.html", browser="firefox", env={"MOZ_MARIONETTE": "1"})
+    result(fix.path, "session")
+    [profile] = desktop.host.work.glob(".local/state/appswitch/browsers/fix-*/firefox")
+    port = json.loads((profile.parent / "browser.json").read_text())["port"]
+
+    def connect_to_firefox():
+        with contextlib.suppress(ConnectionRefusedError):
+            return desktop.connect(marionette.PORT)
+
+    for _ in range(2):  # the second time, the one that exits has no arguments either
+        owner = (profile / "lock").readlink()
+        marionette.restart(wait_until(connect_to_firefox, lambda: "Firefox to take commands"))
+        wait_until(lambda old=owner: lock_of(profile) not in (None, old), lambda: "Firefox to restart")
+    wait_until(connect_to_firefox, lambda: "Firefox to take commands").close()
+    assert desktop.get(port, "localhost:8000") == "fix"
+
+    # Even without its proxy, the profile is known to be in use.
+    for pid in desktop.processes("appswitch-socks"):
+        os.kill(pid, signal.SIGKILL)
+    fix.app("down")
+    shutil.rmtree(fix.path)
+    assert "is in use" in shop.app("prune").stderr
+    assert profile.exists()
+    desktop.close_browsers()
+    fix.wait_nothing_left()
+    assert "removed the browser profile of fix" in shop.app("prune").stdout
+
+
+def lock_of(profile):
+    with contextlib.suppress(FileNotFoundError):
+        return (profile / "lock").readlink()
+
+
+@pytest.mark.extended
+def test_a_policy_that_only_sets_defaults_yields_to_the_window(desktop):
+    shop, fix = desktop.copy("shop"), desktop.copy("fix")
+    shop.app("up", "-d")  # it has the focus
+    fix.app("up", "-d")
+    desktop.install_real("firefox", *_HEADLESS["firefox"])
+    proxy = {"Mode": "manual", "HTTPProxy": "127.0.0.1:7000", "UseHTTPProxyForAllProtocols": True}
+    preferences = {"network.proxy.allow_hijacking_localhost": {"Value": False, "Status": "default"}}
+    policy = {"policies": {"Proxy": proxy | {"Passthrough": "localhost"}, "Preferences": preferences}}
+    command = desktop.browse_under_policy(fix, "firefox", "firefox/policies/policies.json", policy, "/session.html")
+    assert command.wait() == 0, command
+    assert result(fix.path, "session") == {"cookie": ""}
+
+
+@pytest.mark.extended
+def test_a_server_opens_a_file_that_leads_to_its_page(desktop, browser):
+    """Jupyter logs its user in like this."""
+    shop = desktop.copy("shop")
+    shop.write("open.html", '<meta http-equiv=refresh content="1;url=http://localhost:8000/session.html">')
+    opens_file = f"{desktop.python} -m webbrowser file://{shop.path}/open.html"
+    server = f"{opens_file} & exec {desktop.python} -S serve.py 127.0.0.1 8000"
+    shop.app("up", "-d", "--", server, env={"BROWSER": str(desktop.bin / browser)})
+    assert result(shop.path, "session") == {"cookie": ""}
+    shop.app("up", "--forget-command", "-d")
 
 
 @pytest.mark.extended
@@ -138,6 +216,6 @@ def test_a_chromium_that_ignores_the_proxy_reaches_nothing(desktop):
     shop = desktop.copy("shop")
     shop.app("up", "-d")
     desktop.install_real("chromium", "chromium", "--headless", "--no-sandbox", "--no-proxy-server", "--dump-dom")
-    assert "has exited without a window" in desktop.browse(shop, "127.0.0.1:7000", status=1).stderr
+    assert "has exited without a window" in desktop.browse(shop, "127.0.0.1:8000", status=1).stderr
     [log] = desktop.host.work.glob(".local/state/appswitch/browsers/shop-*/chromium.log")
     assert "ERR_NAME_NOT_RESOLVED" in log.read_text()

@@ -1,7 +1,5 @@
 """Who may use the proxy of `app browse`, what it reaches, and who sees or chooses its browser."""
 
-import json
-
 import pytest
 
 from support import modes
@@ -109,6 +107,24 @@ def test_the_window_follows_the_confinement_of_its_copy(desktop):
     fix.app("up", "-d", "--no-sandbox", "--host-ports", "none")
 
 
+def test_only_an_unconfined_copy_gets_a_local_proxy_or_a_file(desktop):
+    mall = desktop.copy("mall")  # the other folders have remembered host ports
+    mall.app("up", "-d")
+    desktop.install_fake("chromium")
+    _, port = desktop.proxy(mall, env={"http_proxy": "http://127.0.0.1:7000"})  # that server answers any request
+    assert [desktop.get(port, url) for url in ("http://site.example/", PAGE)] == ["machine", "mall"]
+
+    mall.write("app.toml", 'egress-allow = ["allowed.example"]\n[web]\nrun = "sleep 600"\nready = "start"')
+    mall.app("down")
+    mall.app("up", "-d")
+    assert [desktop.get(port, url) for url in ("http://site.example/", "localhost:7000")] == ["nothing"] * 2
+    mall.app("down")
+    (mall.path / "app.toml").unlink()
+    mall.app("up", "-d", "--sandbox")
+    assert [desktop.get(port, url) for url in ("site.example", "localhost:7000", PAGE)] == ["nothing"] * 2 + ["mall"]
+    assert "mall is confined" in desktop.browse(mall, f"file://{mall.path}/serve.py", status=2).stderr
+
+
 def test_a_window_never_reaches_another_copy_at_localhost(desktop):
     shop, fix = desktop.copy("shop", ("127.0.0.1 8000", "127.0.0.1 9000")), desktop.copy("fix")
     shop.app("up", "-d")
@@ -205,19 +221,13 @@ def test_no_file_of_the_project_chooses_the_browser(desktop):
     ("name", "path", "policy"),
     [
         ("chromium", "chromium/policies/managed/proxy.json", {"ProxySettings": {"ProxyMode": "system"}}),
-        ("firefox", "firefox/policies/policies.json", {"policies": {"Proxy": {"Mode": "system"}}}),
+        ("firefox", "firefox/policies/policies.json", {"policies": {"Proxy": {"Mode": "system", "Locked": True}}}),
     ],
 )
 def test_a_policy_that_sets_the_proxy_is_refused(desktop, name, path, policy):
     shop = desktop.copy("shop")
     shop.app("up", "-d")
     desktop.install_fake(name)
-    added = desktop.host.base / f"etc-{name}"
-    (added / path).parent.mkdir(parents=True)
-    (added / path).write_text(json.dumps(policy))
-    script = f'mount -t overlay overlay -o lowerdir={added}:/etc /etc && exec "$@"'
-    become = ["setpriv", f"--reuid={desktop.user.uid}", f"--regid={desktop.user.gid}", "--clear-groups"]
-    argv = ["sh", "-c", script, "sh", *become, str(desktop.host._command(desktop.user)), "app", "browse"]
-    command = desktop.host.start(argv, "browse", modes.MYSELF, {"BROWSER": str(desktop.bin / name)}, cwd=shop.path)
+    command = desktop.browse_under_policy(shop, name, path, policy)
     assert command.wait() == 1
     assert f"/etc/{path} sets Proxy" in command.errors()

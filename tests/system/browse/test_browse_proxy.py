@@ -10,10 +10,10 @@ from contextlib import ExitStack
 
 import pytest
 
-from support import released, squid
+from support import constants, released, squid
 from support.program import DEADLINE, wait_until
 from support.sshd import write_script
-from system.browse.desktop import ALLOWED, desktop, own_desktop, roots_desktop
+from system.browse.desktop import ALLOWED, desktop, own_desktop, roots_desktop, socks_request
 
 __all__ = ["desktop", "own_desktop", "roots_desktop"]
 
@@ -164,7 +164,7 @@ def test_a_browser_that_fails_is_reported(desktop):
     assert "has exited without a window, with code 3: Missing X server" in desktop.browse(shop, status=1).stderr
     write_script(desktop.bin / "chromium", "exit 0")
     assert "with code 0: it wrote nothing" in desktop.browse(shop, status=1).stderr
-    assert "is no URL of http or https" in desktop.browse(shop, "file:///etc/passwd", status=2).stderr
+    assert "is no URL of a page" in desktop.browse(shop, "ftp://localhost/", status=2).stderr
     wait_for_no_proxy(desktop)
 
     desktop.install_fake("chromium")
@@ -197,6 +197,94 @@ def test_a_server_and_a_shell_open_their_own_copys_window(desktop):
     assert "shop is a copy" in fix.app(*inside, "shop", status=2).stderr
     assert "a terminal outside" in fix.app(*inside, "--file", str(shop.path), status=1).stderr
     fix.app("up", "--forget-command", "-d")
+
+
+@pytest.mark.extended
+def test_an_env_file_keeps_a_server_from_opening_the_window(desktop):
+    shop = desktop.copy("shop")
+    desktop.install_fake("chromium")
+    (shop.path / "web").mkdir()
+    shop.write(".env", "BROWSER=none")
+    shop.write("web/.env.local", "export BROWSER='none'")
+    open_page = '"$BROWSER" http://localhost:8000/$step; echo $? >>$top/codes'
+    steps = f"step=top; {open_page}; rm .env; cd web; step=below; {open_page}; cd ..; step=wanted; {open_page}"
+    # The server waits for the browser's command before it listens, so that must not wait for the server.
+    server = f"top=$PWD; {steps}; exec {desktop.python} -S serve.py 127.0.0.1 8000"
+    shop.app("up", "-d", "--", server, env={"BROWSER": str(desktop.bin / "chromium")})
+    wait_until(lambda: shop.ps()["main"]["ports"], lambda: shop.app("logs").stdout)
+    assert (shop.path / "codes").read_text().split() == ["0"] * 3
+    assert desktop.fake_started()["arguments"][-1] == "http://localhost:8000/wanted"
+    assert "appswitch:" not in shop.app("logs").stdout  # it has neither waited nor warned
+    shop.app("up", "--forget-command", "-d")
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(
+    ("words", "awaited", "url"),
+    [([], "shop to serve a page", "http://localhost:8000"), (["8000/a"], "shop to listen on port 8000", PAGE + "a")],
+)
+def test_the_command_waits_for_the_pages_port(desktop, words, awaited, url):
+    shop = desktop.copy("shop")
+    desktop.install_fake("chromium")
+    server = f"until [ -e go ]; do sleep 0.1; done; exec {desktop.python} -S serve.py 127.0.0.1 8000"
+    shop.write("app.toml", f'[site]\nrun = "{server}"\nready = "start"')
+    shop.app("up", "-d")
+    command = shop.start("browse", *words, env={"BROWSER": str(desktop.bin / "chromium")})
+    wait_until(lambda: f"waiting up to 60s for {awaited}\n" in command.errors(), lambda: str(command))
+    assert not (desktop.host.work / "browser.json").exists()
+    shop.write("go", "")
+    assert (command.wait(), command.output()) == (0, f"opened {url} in the window of shop\n")
+    assert "warning" not in command.errors()
+
+
+@pytest.mark.extended
+def test_the_wait_for_a_port_is_bounded_and_knows_host_ports(desktop):
+    shop = desktop.copy("shop")
+    desktop.install_fake("chromium")
+    shop.write("app.toml", 'host-ports = [7000]\n[site]\nrun = "sleep 600"\nready = "start"')
+    shop.app("up", "-d")
+    env = constants.environment_with(shop.path, {"app.browse.waiting.TIMEOUT": 1.0})
+    assert "no part of shop has served a page within 1s" in desktop.browse(shop, status=1, env=env).stderr
+    assert "nothing in shop listens on port 8000" in desktop.browse(shop, "8000", env=env).stderr
+    desktop.close_browsers()
+    assert desktop.browse(shop, "7000").stderr == ""
+
+
+@pytest.mark.extended
+def test_each_relative_has_a_profile_of_its_own(desktop):
+    shop = desktop.copy("shop")
+    shop.app("up", "-d")
+    profiles = {"brave-browser": "brave", "microsoft-edge": "edge", "vivaldi": "vivaldi", "librewolf": "librewolf"}
+    for name, profile in (profiles | {"google-chrome": "chromium"}).items():
+        desktop.install_fake(name)
+        desktop.browse(shop, browser=name)
+        started = desktop.fake_started()
+        assert started["arguments"][1 if name == "librewolf" else 0].endswith(f"/{profile}")
+        assert desktop.get(started["port"], PAGE) == "shop"
+
+
+@pytest.mark.extended
+def test_lookups_in_a_dead_zone_delay_no_other_name(desktop):
+    shop = desktop.copy("shop")
+    shop.app("up", "-d")
+    _, port = desktop.proxy(shop)
+    desktop.lab.records["own.example"] = ["127.0.0.1"]
+    desktop.lab.dead_zone = b"dead"
+    with ExitStack() as stack:
+        socks = [stack.enter_context(desktop.connect(port)) for _ in range(400)]
+        for number, sock in enumerate(socks):
+            sock.sendall(socks_request(f"cdn{number}.dead.example", 80))
+        for sock in socks:
+            assert sock.recv(2) == b"\5\0"
+        for host in ("api.localhost", "own.example"):
+            desktop.tunnel(port, host, 8000).close()
+        assert select.select(socks, [], [], 0)[0] == []  # no lookup has ended yet
+
+    # Those that were still waiting are dropped with their clients.
+    desktop.lab.dead_zone = None
+    assert desktop.get(port, "last.dead.example") == "nothing"
+    assert "last.dead.example" in desktop.lab.asked
+    assert "cdn399.dead.example" not in desktop.lab.asked
 
 
 def test_a_companys_proxy_is_used_for_the_outside(desktop):

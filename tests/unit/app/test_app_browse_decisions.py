@@ -6,9 +6,9 @@ import socket
 
 import pytest
 
-from appswitch.app.browse import browsers, policies, urls
+from appswitch.app.browse import browsers, policies, settings, urls
 from appswitch.control.errors import SwitchError
-from appswitch.features.apps.browse import socks, upstream
+from appswitch.features.apps.browse import pages, requests, socks, upstream
 from appswitch.features.apps.browse.socks import SocksTarget
 from appswitch.features.apps.browse.upstream import UpstreamProxies
 
@@ -17,9 +17,16 @@ FLATPAK_EXPORT = '#!/bin/sh\nexec /usr/bin/flatpak run --branch=stable --arch=x8
 
 
 @pytest.mark.parametrize(
-    ("command", "real_path", "script", "kind", "folder"),
+    ("command", "real_path", "script", "product", "folder"),
     [
-        ("/usr/bin/google-chrome-stable", "/opt/google/chrome/google-chrome", "#!/bin/bash", "chromium", ""),
+        ("/usr/bin/google-chrome-stable", "/opt/google/chrome/google-chrome", "#!/bin/bash", "chrome", ""),
+        ("/bin/chromium", "/opt/chromium/chrome", "", "chromium", ""),
+        ("/bin/my-chrome", "/bin/my-chrome", '#!/bin/sh\nA=1 exec /usr/bin/chromium --x "$@"', "chromium", ""),
+        ("/usr/bin/x-www-browser", "/opt/brave.com/brave/brave-browser", "#!/bin/bash", "brave", ""),
+        ("/usr/bin/microsoft-edge-beta", "/opt/microsoft/msedge-beta/microsoft-edge-beta", "", "edge", ""),
+        ("/usr/bin/librewolf", "/usr/share/librewolf/librewolf", "", "librewolf", ""),
+        ("/snap/bin/vivaldi.vivaldi-stable", "/usr/bin/snap", "", "vivaldi", "snap/vivaldi/common/appswitch"),
+        ("/bin/flatpak run com.microsoft.Edge", "/y", "", "edge", ".var/app/com.microsoft.Edge/appswitch"),
         ("/usr/bin/x-www-browser", "/usr/lib/firefox-esr/firefox-esr", "", "firefox", ""),
         ("/home/ann/bin/My-Firefox.sh --kiosk", "/home/ann/bin/My-Firefox.sh", "#!/bin/sh", "firefox", ""),
         ("/snap/bin/chromium", "/usr/bin/snap", "", "chromium", "snap/chromium/common/appswitch"),
@@ -30,8 +37,8 @@ FLATPAK_EXPORT = '#!/bin/sh\nexec /usr/bin/flatpak run --branch=stable --arch=x8
         ("/bin/flatpak run --user org.mozilla.firefox", "/y", "", "firefox", ".var/app/org.mozilla.firefox/appswitch"),
     ],
 )
-def test_a_browser_is_recognized_with_its_packaging(command, real_path, script, kind, folder):
-    assert browsers.describe(command.split(), real_path, script) == (command.split(), kind, folder)
+def test_a_browser_is_recognized_with_its_packaging(command, real_path, script, product, folder):
+    assert browsers.describe(command.split(), real_path, script) == (command.split(), product, folder)
 
 
 @pytest.fixture
@@ -78,6 +85,12 @@ def test_an_unusable_browser_is_refused(programs, value, problem):
         browsers.find({"PATH": str(programs), "BROWSER": value})
 
 
+def test_the_url_takes_the_place_of_its_marker():
+    browser = browsers.Browser(["/bin/chromium", "--app=%s"], "chromium")
+    words = settings.command(browser, "shop", "/profile", 61000, "http://localhost")
+    assert [word for word in words if "http://localhost" in word or "%s" in word] == ["--app=http://localhost"]
+
+
 @pytest.mark.security
 def test_no_browser_is_found_by_a_relative_path(programs, monkeypatch):
     monkeypatch.chdir(programs)
@@ -92,15 +105,20 @@ def test_no_browser_is_found_by_a_relative_path(programs, monkeypatch):
         ("chromium", '{\n // "ProxyMode": "system"\n /* "ProxyServer": "x" */ "HomepageLocation": "Proxy"}', None),
         ("firefox", '{"policies": {"Preferences": {"network.proxy.type": 5}}}', "network.proxy.type"),
         ("firefox", '{"policies": {"DisableAppUpdate": true}}', None),
+        ("firefox", '{"policies": {"Proxy": {"Mode": "system", "Locked": false}}}', None),
+        ("firefox", '{"policies": {"Proxy": {"Mode": "system", "Locked": true}}}', "Proxy"),
+        ("firefox", '{"policies": {"Proxy": {"Mode": "system"},}}', "Proxy"),
+        ("firefox", '{"policies": {"Preferences": {"network.proxy.type": {"Value": 5}}}}', None),
+        ("firefox", '{"policies": {"Preferences": {"network.proxy.type": {"Status": "user"}}}}', "network.proxy.type"),
     ],
 )
 def test_a_policy_of_the_proxy_is_found(kind, text, key):
     assert policies.overriding_key(kind, text) == key
 
 
-def row(part, ports, opened=(), host="shop"):
+def row(part, ports, opened=(), host="shop", state="ready"):
     links = [f"http://{host.replace('.', '-')}.localhost:{port}" for port in opened]
-    return {"part": part, "name": f"{host}/{part}", "ports": ports, "links": links}
+    return {"part": part, "name": f"{host}/{part}", "ports": ports, "links": links, "state": state}
 
 
 @pytest.mark.parametrize(
@@ -121,6 +139,21 @@ def test_the_default_url_is_that_of_the_front_end(rows, url):
 
 
 @pytest.mark.parametrize(
+    ("rows", "is_expected"),
+    [
+        ([row("main", [], state="running")], True),
+        ([row("main", [3001], [3001], state="starting")], True),
+        ([row("api", [8000], [8000]), row("web", [], state="waiting")], True),
+        ([row("api", [8000], [8000]), row("worker", [], state="starting")], False),
+        ([row("web.1", [8000], [8000]), row("web.2", [], state="restarting")], False),
+        ([row("web", [], state="failed")], False),
+    ],
+)
+def test_only_a_page_that_may_come_is_awaited(rows, is_expected):
+    assert urls.expects_page("shop", rows) == is_expected
+
+
+@pytest.mark.parametrize(
     ("text", "url"),
     [
         ("3000", "http://localhost:3000"),
@@ -131,6 +164,7 @@ def test_the_default_url_is_that_of_the_front_end(rows, url):
         ("127.0.0.1:8000", "http://127.0.0.1:8000"),
         ("[::1]:8000", "http://[::1]:8000"),
         ("HTTPS://localhost", "HTTPS://localhost"),
+        ("file:///run/open.html", "file:///run/open.html"),
         ("--no-proxy-server", "http://--no-proxy-server"),
     ],
 )
@@ -138,10 +172,12 @@ def test_a_url_is_completed(text, url):
     assert urls.complete(text, "http://localhost:5173") == url
 
 
-@pytest.mark.parametrize("text", ["", "file:///etc", "javascript:alert(1)", "99999", "http://", "http://a/\x1b[2J"])
+@pytest.mark.parametrize(
+    "text", ["", "file://host/etc", "file:etc", "javascript:alert(1)", "99999", "http://", "http://a/\x1b[2J"]
+)
 def test_anything_else_is_no_url(text):
     with pytest.raises(ValueError, match="is no URL"):
-        urls.complete(text, None)
+        urls.complete(text, "")
 
 
 def test_a_request_is_parsed_only_when_it_is_whole():
@@ -196,3 +232,36 @@ def test_a_plain_request_gets_the_form_for_a_proxy():
     )
     for other in (request[:30], b"\x16\x03\x01", request.replace(b"Host", b"Upgrade"), b"SSH-2.0\r\n\r\n"):
         assert not upstream.is_plain_request(other)
+
+
+@pytest.mark.security
+@pytest.mark.parametrize(
+    ("headers", "page"),
+    [
+        ("Accept: */*", None),
+        ("Sec-Fetch-Site: same-site|Origin: null", None),
+        ("Sec-Fetch-Site: cross-site", pages.UNNAMED),
+        ("Sec-Fetch-Site: cross-site|Origin: null|Referer: http://[::1]:3000/a", "::1"),
+        ("Origin: https://Site.example.|Referer: http://localhost/", "site.example"),
+        ("Origin: http://localhost@site.example", pages.UNNAMED),
+        ("Origin: null", pages.UNNAMED),
+        ("Sec-Fetch-Site: cross-site|Origin: moz-extension://1234", None),
+        ("Sec-Fetch-Site: cross-site|Sec-Fetch-Mode: navigate|Sec-Fetch-Dest: document|Origin: null", None),
+        ("Sec-Fetch-Site: cross-site|Sec-Fetch-Mode: navigate|Sec-Fetch-Dest: iframe", pages.UNNAMED),
+        ("Sec-Fetch-Site: none|Sec-Fetch-Mode: navigate|Sec-Fetch-Dest: document|Sec-Purpose: prefetch", pages.UNNAMED),
+        ("Upgrade-Insecure-Requests: 1|Referer: https://login.example/", None),
+    ],
+)
+def test_the_page_of_a_request_is_found(headers, page):
+    head = "\r\n".join(["GET / HTTP/1.1", *headers.split("|"), "", ""])
+    assert pages.page_to_check(requests.headers_of(head.encode())) == page
+
+
+@pytest.mark.security
+def test_a_request_is_recognized_however_it_is_split():
+    for method in (b"GET", b"HEAD", b"POST", b"OPTIONS"):
+        line = method + b" /a HTTP/1.1\r\n"
+        assert [requests.is_request(line[:end]) for end in range(1, len(line))] == [None] * (len(line) - 1)
+        assert requests.is_request(line)
+    for other in (b"\x16\x03\x01", b"SSH-2.0-x\r\n", b"PING", b"GET /key\r\n", b"A\x85", b"PRI * HTTP/2.0\r\n"):
+        assert requests.is_request(other) is False

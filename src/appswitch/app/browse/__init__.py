@@ -5,8 +5,8 @@
 
 The browser is an ordinary program with a profile for each copy. `browsers` finds it, `settings` makes it use the
 proxy for everything, and `policies` finds an administrator's settings that would prevent that. `profiles` has its
-files, `urls` chooses its first page, and `window` starts it.
+files, `urls` chooses its first page, `waiting` waits for that page's server, and `window` starts it.
 
-The *proxy* (`proxy`) listens on the machine's loopback for as long as the browser runs, and admits only its user. It
-connects nowhere itself, but passes each client to the *dialer* (`features/apps/browse/`).
+The *proxy* (`proxy`, `proxy_process`) listens on the machine's loopback for as long as the browser runs, and admits
+only its user. It connects nowhere itself, but passes each client to the *dialer* (`features/apps/browse/`).
 """

@@ -10,6 +10,8 @@ import json
 import os
 import shutil
 import socket
+import struct
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -24,7 +26,14 @@ from appswitch.linux.process import procfs
 from appswitch.linux.sockets import unix_paths
 from appswitch.model.sandbox import user_folders
 
+#: Seconds for which the proxy outlasts Firefox, whose successor cannot be recognized while it is being executed.
+RESTART_DELAY = 2.0
+_RETRY_INTERVAL = 0.05
 _RECORD = "browser.json"
+#: The file in a profile that Firefox locks, and the variable that names the profile to its updater and its successor.
+_FIREFOX_LOCK, _FIREFOX_VARIABLE = ".parentlock", "XRE_PROFILE_PATH="
+#: `struct flock`, with its type and its pid.
+_FLOCK = struct.Struct("h22xi4x")
 
 
 class BrowserRecord(NamedTuple):
@@ -61,11 +70,11 @@ class BrowserDir:
         document = self.record._replace(port=port)._asdict()
         storage.write_atomically(str(self.path / _RECORD), json.dumps(document).encode())
 
-    def prepare_profile(self, kind: str, package_folder: str, port: int) -> Path:
-        """Create the profile for a kind of browser, or bring it up to date, and return its path. Raises SwitchError."""
+    def prepare_profile(self, product: str, package_folder: str, port: int) -> Path:
+        """Create the profile for a browser, or bring it up to date, and return its path. Raises SwitchError."""
         base = Path(_home(), package_folder, self.path.name) if package_folder else self.path
-        profile = base / kind
-        texts = settings.files(kind, self.record.name, port)
+        profile = base / profile_name(product)
+        texts = settings.files(user_folders.KINDS[product], self.record.name, port)
         files = [storage.File(str(profile / name), text.encode(), 0o600) for name, text in texts.items()]
         try:
             for folder in (base.parent, base, profile):
@@ -75,21 +84,28 @@ class BrowserDir:
             raise SwitchError(f"cannot write the browser's profile {profile} ({error.strerror}): fix that") from None
         return profile
 
-    def browser_log(self, kind: str, *, is_first: bool) -> Path:
+    def browser_log(self, product: str, *, is_first: bool) -> Path:
         """Return the file for the output of a browser, or for that of a further start which only opens a tab."""
-        return self.path / (f"{kind}.log" if is_first else f"{kind}-tab.log")
+        return self.path / (profile_name(product) + (".log" if is_first else "-tab.log"))
 
     def browser_processes(self, profile: Path | None = None) -> list[int]:
-        """Return the pids of this user's processes that were started with one of the copy's profiles, or with any."""
+        """Return the pids of this user's processes that use one of the copy's profiles, or any."""
         wanted = str(profile) if profile else f"/{self.path.name}/"
-        found = []
-        for pid in procfs.processes():
-            with suppress(OSError):
-                if os.stat(f"/proc/{pid}").st_uid == os.geteuid():
-                    line = " ".join(procfs.arguments(pid))  # Chromium joins its arguments anyway
-                    has_profile = any(option in line for option in settings.PROFILE_OPTIONS)
-                    found += [pid] if has_profile and wanted in line else []
-        return found
+        locks = [profile / _FIREFOX_LOCK] if profile else self._firefox_locks()
+        holders = set(filter(None, map(_lock_holder, locks)))
+        return sorted(holders.union(pid for pid in procfs.processes() if _was_started_with(pid, wanted)))
+
+    def has_firefox(self) -> bool:
+        """Return whether Firefox or a relative has ever used one of the copy's profiles."""
+        return bool(self._firefox_locks())
+
+    def _firefox_locks(self) -> list[Path]:
+        return [lock for folder in (self.path, *self._package_folders()) for lock in folder.glob(f"*/{_FIREFOX_LOCK}")]
+
+    def _package_folders(self) -> list[Path]:
+        """Return the copy's folders of profiles among the files of snaps and Flatpaks."""
+        patterns = (f"{pattern}/{glob.escape(self.path.name)}" for pattern in user_folders.PACKAGE_PROFILES)
+        return [Path(_home(), path) for pattern in patterns for path in glob.glob(pattern, root_dir=_home())]
 
     def lock(self) -> int | None:
         """Take the proxy's lock and return its descriptor, or None if it is held. Raises OSError."""
@@ -115,16 +131,22 @@ class BrowserDir:
 
     def remove(self) -> bool:
         """Delete the profiles and the directory. Return False if a window or the proxy uses them. Raises OSError."""
-        if (lock := self.lock()) is None:
-            return False
+        deadline = time.monotonic() + (2 * RESTART_DELAY if self.has_firefox() else 0)
+        while (lock := self.lock()) is None:
+            if time.monotonic() >= deadline or self.browser_processes():
+                return False
+            time.sleep(_RETRY_INTERVAL)  # the proxy may only be waiting for a restart
         with libc.closing_fd(lock):
             if self.browser_processes():
                 return False
-            for pattern in user_folders.PACKAGE_PROFILES:
-                for path in glob.glob(f"{pattern}/{glob.escape(self.path.name)}", root_dir=_home()):
-                    shutil.rmtree(Path(_home(), path))
-            shutil.rmtree(self.path)
+            for folder in (*self._package_folders(), self.path):
+                shutil.rmtree(folder)
         return True
+
+
+def profile_name(product: str) -> str:
+    """Return the name of a browser's profile. Chrome has always shared that of Chromium."""
+    return user_folders.CHROMIUM if product == user_folders.CHROME else product
 
 
 def all_dirs(homes: Sequence[str]) -> list[BrowserDir]:
@@ -134,6 +156,26 @@ def all_dirs(homes: Sequence[str]) -> list[BrowserDir]:
         if (record := _read_record(path)) and record.machine == state.machine_id():
             found.append(BrowserDir(path, record))
     return found
+
+
+def _was_started_with(pid: int, profile: str) -> bool:
+    """Return whether a process of this user has got a profile whose path contains this text."""
+    with suppress(OSError):
+        if os.stat(f"/proc/{pid}").st_uid == os.geteuid():
+            line = " ".join(procfs.arguments(pid))  # Chromium joins its arguments anyway
+            if profile in line and any(option in line for option in settings.PROFILE_OPTIONS):
+                return True
+            return any(each.startswith(_FIREFOX_VARIABLE) and profile in each for each in procfs.environment(pid))
+    return False
+
+
+def _lock_holder(path: Path) -> int | None:
+    """Return the pid of the process that has locked a file, if there is one on this machine."""
+    with suppress(OSError), libc.closing_fd(os.open(path, os.O_RDONLY | os.O_NONBLOCK)) as fd:
+        kind, pid = _FLOCK.unpack(fcntl.fcntl(fd, fcntl.F_OFD_GETLK, _FLOCK.pack(fcntl.F_WRLCK, 0)))
+        if kind != fcntl.F_UNLCK and pid > 0:
+            return int(pid)
+    return None
 
 
 def _read_record(path: Path) -> BrowserRecord | None:

@@ -1,20 +1,16 @@
-"""The proxy's process: it admits a browser's connections on the machine's loopback, and passes them to the dialer.
-
-It runs while a command is connected to its Unix socket, or a browser has one of the copy's profiles open. It is no
-program under AppSwitch, so it outlasts the copy and the switch. While the copy is down, its clients are reset.
+"""Starts a copy's proxy (`proxy_process`) with its listeners, and connects a command to it.
 
 A command first gets a message of `control.wire` with {port, any_user}. If it sends a byte, it gets an empty message at
 once, and another when the next client arrives.
 """
 
 import errno
-import os
 import random
 import select
 import socket
 import time
 from collections.abc import Callable, Collection, Sequence
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -25,17 +21,14 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.gateway import splice
 from appswitch.linux import libc
-from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets import sock_diag
-from appswitch.linux.sockets.fd_passing import send_with_fds
-from appswitch.model.address import pack
 from appswitch.switch import processes
+lazy from appswitch.app.browse import proxy_process  # only this command needs asyncio
 
 PROCESS_NAME = "appswitch-socks"
 #: The ports above Linux's default range of ephemeral ones, where no outgoing connection takes a proxy's lasting port.
 _PORTS = range(61000, 65536)
-#: Seconds to wait for another command that starts or ends the proxy, and for a dialer that takes no clients.
+#: Seconds to wait for another command that starts or ends the proxy.
 _TIMEOUT = 30.0
 _RETRY_INTERVAL = 0.02
 
@@ -110,13 +103,11 @@ def _spawn(directory: BrowserDir, options: ProxyOptions) -> socket.socket | None
         log = stack.enter_context(open(directory.proxy_log, "wb"))
         if (connection := directory.connect()) is not None:  # first, so that the proxy has a reason to run
             fds = [lock, listener.fileno(), commands.fileno()]
-            serve = partial(_serve, directory, options, listener, commands)
+            serve = partial(
+                proxy_process.serve, directory, listener, commands, options.any_user, options.request_dialer
+            )
             processes.spawn_daemon(PROCESS_NAME, serve, fds, log.fileno(), connection.close)
     return connection
-
-
-def _serve(directory: BrowserDir, options: ProxyOptions, listener: socket.socket, commands: socket.socket) -> None:
-    _Proxy(directory, options, listener, commands).run()
 
 
 def _listen(directory: BrowserDir, homes: Sequence[str]) -> socket.socket:
@@ -159,103 +150,3 @@ def _listen_at(port: int) -> socket.socket | None:
             return None
         raise
     return listener
-
-
-class _Proxy:
-    def __init__(
-        self, directory: BrowserDir, options: ProxyOptions, listener: socket.socket, commands: socket.socket
-    ) -> None:
-        self._directory = directory
-        self._options = options
-        self._port: int = listener.getsockname()[1]
-        self._loop = EventLoop()
-        #: The connected commands, and whether each waits for the next client.
-        self._commands: dict[socket.socket, bool] = {}
-        #: The pidfd of each of the browser's processes, by pid.
-        self._browser: dict[int, int] = {}
-        self._dialer: socket.socket | None = None
-        Acceptor(self._loop, listener.fileno(), self._on_client).start()
-        commands.setblocking(False)
-        self._command_acceptor = Acceptor(self._loop, commands.fileno(), self._on_command)
-        self._command_acceptor.start()
-
-    def run(self) -> None:
-        self._command_acceptor.accept_pending()  # the command that has started this process
-        while self._commands or self._browser:
-            self._loop.turn()
-
-    # lifetime ---------------------------------------------------------------------------------------
-
-    def _on_command(self, fd: int, _address: object) -> None:
-        command = socket.socket(fileno=fd)
-        self._commands[command] = False
-        self._loop.on_readable(fd, partial(self._on_request, command))
-        self._send(command, {"port": self._port, "any_user": self._options.any_user})
-
-    def _on_request(self, command: socket.socket) -> None:
-        try:
-            data = command.recv(1, socket.MSG_DONTWAIT)
-        except BlockingIOError:
-            return
-        except OSError:
-            data = b""
-        if data:
-            self._commands[command] = True
-            self._send(command, {})
-            return
-        self._loop.forget(command.fileno())
-        del self._commands[command]
-        command.close()
-        self._watch_browser()
-
-    def _send(self, command: socket.socket, message: wire.Message) -> None:
-        with suppress(OSError):  # `_on_request` notices a command that has exited
-            command.send(wire.encode(message), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-
-    def _watch_browser(self) -> None:
-        for pid in set(self._directory.browser_processes()) - self._browser.keys():
-            with suppress(OSError):  # it has exited
-                self._browser[pid] = os.pidfd_open(pid)
-                self._loop.on_readable(self._browser[pid], partial(self._on_browser_exit, pid))
-
-    def _on_browser_exit(self, pid: int) -> None:
-        pidfd = self._browser.pop(pid)
-        self._loop.forget(pidfd)
-        os.close(pidfd)
-        if not self._browser:  # it may have started a successor, as after an update
-            self._watch_browser()
-
-    # clients ----------------------------------------------------------------------------------------
-
-    def _on_client(self, fd: int, address: tuple[str, int]) -> None:
-        with libc.closing_fd(fd):
-            if not self._admits(address):
-                return
-            for command in [command for command, is_waiting in self._commands.items() if is_waiting]:
-                self._commands[command] = False
-                self._send(command, {})
-            if not self._pass_on(fd):
-                self._replace_dialer()
-                self._pass_on(fd)
-
-    def _admits(self, client: tuple[str, int]) -> bool:
-        if self._options.any_user:
-            return True
-        try:
-            return sock_diag.tcp_owner((pack(client[0]), client[1]), (pack(PROXY_ADDRESS), self._port)) == os.geteuid()
-        except OSError:
-            return False
-
-    def _pass_on(self, fd: int) -> bool:
-        """Send a client to the dialer, and return whether that has worked. One that is starting finds it queued."""
-        with suppress(OSError):
-            return self._dialer is not None and bool(send_with_fds(self._dialer, b"\0", [fd]))
-        return False
-
-    def _replace_dialer(self) -> None:
-        if self._dialer is not None:
-            self._dialer.close()
-        self._dialer, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
-        self._dialer.settimeout(_TIMEOUT)
-        with closing(theirs), suppress(OSError):  # without a runner, the pair is closed, and takes no client
-            self._options.request_dialer(theirs)

@@ -45,9 +45,12 @@ PROFILE_OPTIONS = ("--user-data-dir=", "--profile")
 
 def command(browser: Browser, name: str, profile: str, port: int, url: str) -> list[str]:
     """Return the command that opens a URL in the window of the copy `name`, whose proxy is at `port`."""
+    program, *options = browser.command
+    words = [program, *(option.replace("%s", url) for option in options)]
+    page = [] if any("%s" in option for option in options) else [url]
     if browser.kind == FIREFOX:
-        return [*browser.command, "--profile", profile, url]
-    return [*browser.command, f"--user-data-dir={profile}", *chromium_options(name, port), url]
+        return [*words, "--profile", profile, *page]
+    return [*words, f"--user-data-dir={profile}", *chromium_options(name, port), *page]
 
 
 def chromium_options(name: str, port: int) -> list[str]:

@@ -8,7 +8,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from appswitch.app.browse import browsers, settings
+from appswitch.app.browse import browsers, settings, urls
 from appswitch.app.browse.browsers import Browser
 from appswitch.app.browse.profiles import BrowserDir
 from appswitch.app.browse.proxy import ProxyConnection
@@ -17,6 +17,8 @@ from appswitch.features.sandbox.launch.paths import read_text
 
 #: Seconds for a new browser's first connection, and for a second start to pass its URL to the first and exit.
 _START_TIMEOUT, _HANDOVER_TIMEOUT = 60.0, 30.0
+#: Seconds after which a new browser counts as showing a file, which may need no connection.
+_FILE_DELAY = 5.0
 _POLL_INTERVAL = 0.1
 _LAST_LINES = 3
 #: Matches the start of a line of Chromium's log, and the whole lines that both browsers write even when they work.
@@ -25,10 +27,10 @@ _NOISE = re.compile(r"^.*(?:ERROR:dbus/|DBus proxy|glib warning).*|^\[\d+:\d+:\S
 
 def open_url(browser: Browser, directory: BrowserDir, proxy: ProxyConnection, url: str) -> None:
     """Show a URL in the copy's window. Raises SwitchError."""
-    profile = directory.prepare_profile(browser.kind, browser.package_folder, proxy.port)
+    profile = directory.prepare_profile(browser.product, browser.package_folder, proxy.port)
     command = settings.command(browser, directory.record.name, str(profile), proxy.port, url)
     earlier = set(directory.browser_processes(profile))
-    log = directory.browser_log(browser.kind, is_first=not earlier)
+    log = directory.browser_log(browser.product, is_first=not earlier)
     try:
         proxy.request_report()
         child = _start(command, log)
@@ -45,6 +47,8 @@ def open_url(browser: Browser, directory: BrowserDir, proxy: ProxyConnection, ur
             return
         if code or (code == 0 and not running):
             raise SwitchError(f"{program} has exited without a window, with code {code}: {_last_lines(log)}")
+        if not earlier and urls.is_file(url) and time.monotonic() - started_at >= _FILE_DELAY:
+            return
     if earlier:
         raise SwitchError(
             f"{program} cannot reach its open window of {directory.record.name}, as happens without a D-Bus session: "

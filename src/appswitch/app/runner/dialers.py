@@ -4,17 +4,23 @@ import os
 import signal
 import sys
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 
 from appswitch.app.command import run_arguments
+from appswitch.app.options import PartOptions
 from appswitch.app.plan import Plan
 from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.control.paths import RunDir
 from appswitch.features.apps import browse
+from appswitch.features.apps.browse.pages import TRUST_VARIABLE
+from appswitch.features.apps.browse.upstream import UpstreamProxies
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.apps import app_tags
+from appswitch.model.options import host_ports
+from appswitch.model.options.program_spec import ProgramSpec
 
 _COMMAND = (sys.executable, "-IS", os.path.join(os.path.dirname(os.path.abspath(browse.__file__)), "__main__.py"))
 #: Beyond this number, the oldest line may be logged again.
@@ -37,7 +43,10 @@ class Dialers:
     def start(self, plan: Plan, proxy_fd: int, shell: Mapping[str, str]) -> None:
         """Start a dialer for a proxy's socket, as `app run` would in `shell`, but without the copy's variables."""
         options = plan.options.with_tag(app_tags.MANAGED)
-        launch = plan.launch(options, plan.sandbox.folder if plan.sandbox else "/", shell, {})
+        if plan.sandbox is None and not options.values(ProgramSpec.egress_allow):
+            options = _with_local_proxies(options, shell)
+        variables = {TRUST_VARIABLE: shell[TRUST_VARIABLE]} if TRUST_VARIABLE in shell else {}
+        launch = plan.launch(options, plan.sandbox.folder if plan.sandbox else "/", shell, variables)
         arguments = run_arguments(self._run_dir, launch.options, _COMMAND)
         try:
             dialer = PartProcess(
@@ -77,3 +86,14 @@ class Dialers:
     def _remove(self, dialer: PartProcess) -> None:
         self._running.remove(dialer)
         self._stopper.stops[dialer] = StopRequest(key="", name=None, needs=(), is_cleanup=True)
+
+
+def _with_local_proxies(options: PartOptions, shell: Mapping[str, str]) -> PartOptions:
+    """Add as host ports those of the shell's proxies on localhost. Such a proxy would defeat any confinement."""
+    proxies = UpstreamProxies(shell)
+    servers = (proxy.server for proxy in (proxies.for_plain, proxies.for_tunnels) if proxy)
+    if ports := [str(server.port) for server in servers if server.is_on_localhost]:
+        with suppress(ValueError):  # it is the port of DNS, or there are too many
+            given = [text for text in options.values(ProgramSpec.host_port) if text != host_ports.show(())]
+            return options.replacing(ProgramSpec.host_port, host_ports.show(host_ports.parse([*given, *ports])))
+    return options

@@ -10,14 +10,18 @@ STATE_LINKS = "state-homes"
 BROWSERS = "browsers"
 #: The folder of a state home that has the sockets and the records of the copies' own Docker.
 DOCKER = "docker"
-#: The kinds of browsers.
+#: The supported browsers. The first two also name the kinds of browsers.
 CHROMIUM, FIREFOX = "chromium", "firefox"
+CHROME, BRAVE, EDGE, VIVALDI, LIBREWOLF = "chrome", "brave", "edge", "vivaldi", "librewolf"
+KINDS = dict.fromkeys((CHROMIUM, CHROME, BRAVE, EDGE, VIVALDI), CHROMIUM) | dict.fromkeys((FIREFOX, LIBREWOLF), FIREFOX)
+#: The words by which a name implies a browser. The first one that occurs counts.
+_WORDS = {word: word for word in (LIBREWOLF, FIREFOX, BRAVE, VIVALDI)}
+_WORDS |= {"microsoft-edge": EDGE, "microsoft.edge": EDGE, "msedge": EDGE, "chromium": CHROMIUM, "chrom": CHROME}
 
 
-def browser_kind(name: str) -> str | None:
-    """Return the kind of browser that the name of a program or a package implies, or None."""
-    lower = name.lower()
-    return FIREFOX if "firefox" in lower else CHROMIUM if "chrom" in lower else None
+def browser_product(name: str) -> str | None:
+    """Return the browser that the name of a program or a package implies, or None."""
+    return next((product for word, product in _WORDS.items() if word in name.lower()), None)
 
 
 def snap_profiles(name: str) -> str:

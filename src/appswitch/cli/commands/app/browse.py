@@ -7,8 +7,9 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
+from typing import Any
 
-from appswitch.app.browse import browsers, policies, proxy, settings, urls, window
+from appswitch.app.browse import browsers, policies, proxy, settings, urls, waiting, window
 from appswitch.app.browse.browsers import Browser
 from appswitch.app.browse.profiles import BrowserDir, BrowserRecord
 from appswitch.app.browse.proxy import ProxyConnection, ProxyOptions
@@ -17,6 +18,7 @@ from appswitch.app.copy.discovery import Run, UserCopies
 from appswitch.app.copy.locate import Locator
 from appswitch.app.file.document import format_names
 from appswitch.app.parts import listing
+from appswitch.app.runner import window_requests
 from appswitch.app.sandbox.store import ConfinementStore
 from appswitch.app.session import Session
 from appswitch.app.store import identity, state
@@ -65,12 +67,13 @@ def browse(values: Values, args: list[str]) -> int:
     if values.flag(PROXY_ONLY.name):
         with closing(_connect_proxy(values, directory, homes)) as connection:
             return _serve_proxy(directory, connection)
-    observed = listing.observe(copy.run_dir, current)
-    rows = listing.rows(current, observed, has_runner=True) + listing.container_rows(copy, current, observed)
-    pages = urls.pages(current.name, rows)
-    url = _url(locator.copies, current, pages, args)
-    browser = _find_browser(homes)
+    _refuse_copy_names(locator.copies, args)
+    browser, read_rows = _find_browser(homes), partial(_rows, run)
+    pages = waiting.for_pages(run.name, read_rows) if not args or urls.needs_page(args[0]) else []
+    url = _url(run, pages, args)
     with closing(_connect_proxy(values, directory, homes)) as connection:
+        if not pages and not window_requests.is_for_program(os.environ):  # that may listen only after this has exited
+            waiting.for_port(run.name, url, connection.port, read_rows)
         window.open_url(browser, directory, connection, url)
     print_status(f"opened {url} in the window of {current.name}")
     if not args and pages[1:]:
@@ -86,6 +89,8 @@ def _ask_own_runner(values: Values, locator: Locator, args: list[str]) -> int:
         raise SwitchError(
             "under AppSwitch, this command only opens its own copy's window: run it in a terminal outside"
         )
+    if window_requests.is_for_program(os.environ) and window_requests.is_declined([own.file.parent, Path()]):
+        return 0
     copy, current = own.state, _check_runner(own)
     if (sock := copy.connect()) is None:
         raise SwitchError(f"{current.name} is stopping: run `appswitch app up` outside")
@@ -114,7 +119,12 @@ def _browser_name(run: Run) -> str:
 
 
 def _check_runner(run: Run) -> RunStatus:
-    """Return a run's current status. Raises SwitchError unless it has a runner that can start a dialer."""
+    """Return a run's current status. Raises SwitchError as `_watch` does."""
+    return run.status._replace(parts=_watch(run).rows)
+
+
+def _watch(run: Run) -> Session:
+    """Return a closed session with a run's status. Raises SwitchError unless its runner can start a dialer."""
     copy, current = run.state, run.status
     if (sock := copy.connect()) is not None:
         with closing(Session(copy, sock, lambda *_: None)) as session:
@@ -122,22 +132,35 @@ def _check_runner(run: Run) -> RunStatus:
             if not session.wait(lambda: True, _TIMEOUT):
                 raise SwitchError(f"the runner of {current.name} does not answer: see {copy.runner_log}")
         if session.file == current.file and not session.is_ending:
-            return current._replace(parts=session.rows)
+            return session
     raise SwitchError(f"{current.name} is not running from `appswitch app up` on this host: start it with that")
 
 
-def _url(copies: UserCopies, current: RunStatus, pages: Sequence[str], args: Sequence[str]) -> str:
-    """Return the URL to open, given those of the copy's pages. Raises SwitchError or UsageError."""
+def _rows(run: Run) -> list[dict[str, Any]]:
+    """Return a run's current rows of `app ps`. Raises SwitchError if it has ended."""
+    copy, current = run.state, _check_runner(run)
+    observed = listing.observe(copy.run_dir, current)
+    return listing.rows(current, observed, has_runner=True) + listing.container_rows(copy, current, observed)
+
+
+def _refuse_copy_names(copies: UserCopies, args: Sequence[str]) -> None:
+    """Raise UsageError if the argument is the name of a running copy."""
     names = [run.name for run in copies.live_runs()]
     for name in (name for name in names for word in args if word.strip().lower() in (name, name.partition(".")[0])):
         raise UsageError(f"{args[0].strip()} is a copy: run this in its folder, or write http://{name} for that host")
-    default = next(iter(pages), None)
+
+
+def _url(run: Run, pages: Sequence[str], args: Sequence[str]) -> str:
+    """Return the URL to open, given those of the copy's pages if it depends on them. Raises UsageError."""
     try:
-        url = urls.complete(args[0], default) if args else default
+        url = urls.complete(args[0], pages[0] if pages else "") if args else pages[0]
     except ValueError as error:
         raise UsageError(str(error)) from None
-    if url is None:
-        raise SwitchError(f"no part of {current.name} serves a page now: see `appswitch app ps`, or give a whole URL")
+    if urls.is_file(url) and _watch(run).sandbox_digest:
+        raise UsageError(
+            f"{run.name} is confined, and a page at file: could include files from outside its sandbox: serve the "
+            "file inside, and give that URL"
+        )
     return url
 
 

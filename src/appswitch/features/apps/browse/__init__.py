@@ -3,6 +3,6 @@
 The copy's runner starts it as `app run` starts a command, so it has the copy's sandbox and allow list, and ends with
 the copy. It listens on nothing, so no program can use it. The previous release's runner starts it by this path too.
 
-`socks` has the protocol, `upstream` continues through a company's proxy, and `tasks` lets each handshake wait without a
-thread.
+`socks` has the protocol, `connections` looks names up and connects, and `upstream` continues through a company's proxy.
+`guard` keeps outside pages away from local servers: `requests` finds each request, and `pages` judges it.
 """

@@ -5,21 +5,27 @@ process exits when the proxy or the runner does. It imports everything at its st
 """
 
 import _socket
+import asyncio
 import errno
 import os
 import resource
+import select
 import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
-from appswitch.features.apps.browse import socks, tasks, upstream
+from appswitch.features.apps.browse import connections, pages, socks, upstream
+from appswitch.features.apps.browse.connections import Connector
+from appswitch.features.apps.browse.guard import GuardedConnection, PageGuard
 from appswitch.features.apps.browse.socks import SocksTarget
 from appswitch.features.apps.browse.upstream import UpstreamProxies, UpstreamProxy
+from appswitch.features.forward.resolver import addresses_of
 from appswitch.gateway.splice import Splices
 from appswitch.header import http_connect
-from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.events.async_loop import AsyncLoop
 from appswitch.linux.process import forked
+from appswitch.linux.sockets import tcp_queues
 from appswitch.linux.sockets.fd_passing import receive_with_fds
 from appswitch.peer.tcp import socket_of
 from appswitch.switch.processes import set_process_name
@@ -33,54 +39,71 @@ _MAX_HEAD_SIZE = 1 << 18
 _STDIN, _STDOUT = 0, 1
 
 
+class _DialerParts(NamedTuple):
+    """What all clients share."""
+
+    loop: AsyncLoop
+    connector: Connector
+    proxies: UpstreamProxies
+    guard: PageGuard
+    splices: Splices
+
+
 def main() -> NoReturn:
-    forked.run_and_exit("the dialer", _run)
+    forked.run_and_exit("the dialer", lambda: AsyncLoop().run(_serve))
 
 
-def _run() -> None:
+async def _serve(loop: AsyncLoop) -> None:
     set_process_name("appswitch-dial")
     hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
-    loop, proxy = EventLoop(), socket.socket(fileno=_STDIN)
-    sockets, splices, proxies = tasks.Sockets(loop), Splices(loop), UpstreamProxies(os.environ)
+    proxy, connector, has_ended = socket.socket(fileno=_STDIN), Connector(loop), asyncio.Event()
+    own_addresses = addresses_of(socket.gethostname())  # a program's hostname is its virtual IP
+    guard = PageGuard(connector, own_addresses, pages.trusted_hosts(os.environ), _report)
+    parts = _DialerParts(loop, connector, UpstreamProxies(os.environ), guard, Splices(loop))
 
     def on_message() -> None:
         data, fds = receive_with_fds(proxy, max_fds=1)
         if not data:
-            os._exit(0)
+            has_ended.set()
         for fd in fds:
-            tasks.start(_Handshake(sockets, proxies, socket_of(fd)).run(splices))
+            loop.start(_WindowClient(parts, socket_of(fd)).run())
 
     loop.on_readable(_STDIN, on_message)
-    loop.watch(_STDOUT, 0, lambda _: os._exit(0))  # it hangs up if the runner is killed
-    while True:
-        loop.turn()
+    loop.watch(_STDOUT, 0, lambda _: has_ended.set())  # it hangs up if the runner is killed
+    await has_ended.wait()
 
 
-class _Handshake:
+class _WindowClient:
     """Takes one client from its greeting to a connection with its server. The private methods raise OSError."""
 
-    def __init__(self, sockets: tasks.Sockets, proxies: UpstreamProxies, client: _socket.socket) -> None:
-        self._sockets = sockets
-        self._proxies = proxies
+    def __init__(self, parts: _DialerParts, client: _socket.socket) -> None:
+        self._parts = parts
         self._client = client
         #: What the client has sent, and has been neither parsed nor passed on.
         self._data = b""
-        #: Closes the sockets if the handshake fails.
+        self._has_local_server = False
+        #: Closes the sockets, unless `Splices` has taken them.
         self._undo = ExitStack()
 
-    async def run(self, splices: Splices) -> None:
+    async def run(self) -> None:
+        loop, _, proxies, guard, splices = self._parts
         with suppress(OSError), self._undo:
             self._undo.callback(self._client.close)
             self._client.setblocking(False)
             await self._parse(socks.parse_greeting)
             await self._answer(socks.ACCEPTED)
             destination = await self._parse(socks.parse_request)
-            if self._proxies.may_apply(destination):
+            if proxies.may_apply(destination):
                 server = await self._through_proxy(destination)
             else:
                 server = await self._directly(destination)
-            await self._sockets.send(server, self._data, _TIMEOUT)
+            if self._has_local_server:
+                await GuardedConnection(guard, destination, self._client, server, self._data).run(loop)
+                return
+            guard.note_outside(destination.host)
+            async with asyncio.timeout(_TIMEOUT):
+                await connections.send(server, self._data)
             splices.join(self._client, server, is_client_prepared=True)
             self._undo.pop_all()
 
@@ -88,7 +111,7 @@ class _Handshake:
         """Read until the parser has a whole message, and return that."""
         try:
             while (parsed := parser(self._data)) is None:
-                self._data += await self._sockets.receive(self._client, _TIMEOUT)
+                self._data += await connections.expect(self._client, _TIMEOUT)
         except socks.SocksRefusal as refusal:
             await self._answer(refusal.answer)
             raise ConnectionAbortedError from None
@@ -96,16 +119,34 @@ class _Handshake:
         return message
 
     async def _answer(self, data: bytes) -> None:
-        await self._sockets.send(self._client, data, _TIMEOUT)
+        await connections.send(self._client, data)
 
     async def _connect(self, host: str, port: int) -> _socket.socket:
-        server = await self._sockets.connect(host, port)
+        """Connect. If the client closes first and has left no data for the server, cancel this task and its lookup."""
+        loop, fd, task = self._parts.loop, self._client.fileno(), asyncio.current_task()
+        assert task is not None
+
+        def on_hang_up(_events: int) -> None:
+            loop.forget(fd)
+            if not self._data and not tcp_queues.unread(self._client):
+                task.cancel()
+
+        loop.watch(fd, select.EPOLLRDHUP, on_hang_up)
+        try:
+            server = await self._parts.connector.connect(host, port)
+        finally:
+            loop.forget(fd)
         self._undo.callback(server.close)
+        return server
+
+    async def _connect_to_server(self, destination: SocksTarget) -> _socket.socket:
+        server = await self._connect(*destination)
+        self._has_local_server = self._parts.guard.is_local(destination.host, server.getpeername()[0])
         return server
 
     async def _directly(self, destination: SocksTarget) -> _socket.socket:
         try:
-            server = await self._connect(*destination)
+            server = await self._connect_to_server(destination)
         except OSError as error:
             await self._answer(socks.reply(error.errno or errno.EIO))
             raise
@@ -116,11 +157,11 @@ class _Handshake:
         await self._answer(socks.reply(0))  # only the client's first bytes tell what the proxy is to be asked
         with suppress(TimeoutError):
             while upstream.may_become_request(self._data) and len(self._data) < _MAX_HEAD_SIZE:
-                self._data += await self._sockets.receive(self._client, _SILENCE)
+                self._data += await connections.expect(self._client, _SILENCE)
         is_plain = upstream.is_plain_request(self._data)
-        proxy = self._proxies.for_plain if is_plain else self._proxies.for_tunnels
+        proxy = self._parts.proxies.for_plain if is_plain else self._parts.proxies.for_tunnels
         if proxy is None:
-            return await self._connect(*destination)
+            return await self._connect_to_server(destination)
         try:
             server = await self._connect(proxy.server.host, proxy.server.port)
         except OSError as error:
@@ -133,18 +174,19 @@ class _Handshake:
         return server
 
     async def _open_tunnel(self, server: _socket.socket, proxy: UpstreamProxy, destination: SocksTarget) -> None:
-        response = http_connect.ResponseReader()
+        response, rest = http_connect.ResponseReader(), b""
         try:
-            await self._sockets.send(server, proxy.tunnel_request(destination), _TIMEOUT)
+            await connections.send(server, proxy.tunnel_request(destination))
             while not response.status:
-                data = await self._sockets.receive(server, _TIMEOUT, flags=socket.MSG_PEEK)
-                server.recv(response.feed(data))  # the rest may be the server's greeting
+                data = await connections.expect(server, _TIMEOUT)
+                rest = data[response.feed(data) :]
         except ValueError as error:
             _report(f"the proxy {proxy.server.endpoint} cannot be used for {destination.host}: {error}")
             raise ConnectionAbortedError from None
         if not 200 <= response.status < 300:
             _report(f"the proxy {proxy.server.endpoint} answered {response.status} for {destination.host}")
             raise ConnectionRefusedError
+        await self._answer(rest)  # the server's greeting
 
 
 def _report(text: str) -> None:

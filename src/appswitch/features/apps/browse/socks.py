@@ -71,6 +71,12 @@ def _check_version(data: bytes) -> None:
         raise SocksRefusal(b"")
 
 
+def request(to: SocksTarget) -> bytes:
+    """Return a client's second message. Raises ValueError if the host is too long."""
+    host = to.host.encode()
+    return bytes([_VERSION, _CONNECT, 0, _NAME, len(host)]) + host + to.port.to_bytes(2)
+
+
 def reply(error: int) -> bytes:
     """Return the answer to a request whose connect has ended with this errno, or with 0."""
     return _reply(_REPLY_CODES.get(error, _GENERAL_FAILURE))

@@ -42,4 +42,4 @@ def _package_folders(home: str) -> list[str]:
 
 def _browsers_in(folders: tuple[str, ...]) -> set[str]:
     names = {entry.name for folder in folders for entry in paths.list_folder(folder)}
-    return {name for name in names if user_folders.browser_kind(name)}
+    return {name for name in names if user_folders.browser_product(name)}

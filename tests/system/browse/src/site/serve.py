@@ -1,6 +1,7 @@
 """A site for tests of browsers: `serve.py ADDRESS PORT [CERTIFICATE]`. It answers with the name of its folder.
 
 The page at /NAME.html runs NAME.js, whose default export is posted to the server and saved as NAME.json.
+/seen?name=NAME adds a line to the file `seen`, and redirects to the parameter `next` if there is one.
 """
 
 import base64
@@ -30,6 +31,8 @@ class Handler(BaseHTTPRequestHandler):
         name, _, suffix = url.path[1:].partition(".")
         if name == "socket":
             self.upgrade()
+        elif name == "seen":
+            self.record()
         elif suffix == "html":
             self.answer(PAGE.format(name=name, me=ME), {"Content-Type": "text/html"})
         elif suffix == "js":
@@ -45,10 +48,31 @@ class Handler(BaseHTTPRequestHandler):
             self.answer(ME)
 
     def do_POST(self):
-        result = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        body = self.read_body()
+        if self.path.startswith("/seen"):
+            self.record()
+            return
+        result = json.loads(body)
         Path("result.new").write_text(json.dumps(result))
         Path("result.new").replace(self.path[1:])
         self.answer("")
+
+    def read_body(self):
+        if "Transfer-Encoding" not in self.headers:
+            return self.rfile.read(int(self.headers["Content-Length"]))
+        body = b""
+        while chunk := self.rfile.read(int(self.rfile.readline(), 16) + 2)[:-2]:
+            body += chunk
+        return body
+
+    def record(self):
+        query = parse_qs(urlsplit(self.path).query)
+        with open("seen", "a") as file:
+            print(query["name"][0], file=file)
+        if "next" in query:
+            self.answer("", {"Location": query["next"][0]}, 303)
+        else:
+            self.answer(ME)
 
     def answer(self, body, headers=None, status=200):
         common = {"Access-Control-Allow-Origin": "*", "Referrer-Policy": "same-origin", "Cache-Control": "no-store"}
