@@ -48,6 +48,7 @@ Files that outlive a switch:
     its label of subnets     0.10.0                      features/docker/subnets.py
     its label of a socket    0.10.0                      features/docker/socket_mounts.py
     its label of a doorway   0.10.0                      features/docker/gateway_routes.py
+    its ledger of volumes    0.10.0  VOLUMES_FILE        features/docker/seeding/ledger.py
     the containers it used   0.9.0                       features/docker/usage.py
     its Docker status        0.9.0                       app/store/docker_status.py
 
@@ -150,6 +151,7 @@ COPY_FILE = 1
 REPOSITORY_FILE = 1
 COMMAND_FILE = 1
 DOCKER_OPTION_FILE = 1
+VOLUMES_FILE = 1
 
 #: The format of the keeper's documents, and of everything in the run directory that outlives a process: the table,
 #: `state/`, `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read

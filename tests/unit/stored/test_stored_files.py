@@ -32,6 +32,7 @@ from appswitch.features.docker import names, socket_mounts, subnets, usage
 from appswitch.features.docker.gateway_routes import GatewayRoute
 from appswitch.features.docker.images.tags import ImageTags
 from appswitch.features.docker.link import RunningContainer
+from appswitch.features.docker.seeding import ledger
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.features.sandbox.launch.lasting_home import LastingHome
 from appswitch.features.sandbox.launch.project_homes import ProjectHomes
@@ -377,10 +378,30 @@ def test_a_record_and_settings(tmp_path: Path) -> None:
     for path in (record.path, *tmp_path.glob("repositories/*.json")):  # the first files lack the optional keys
         fields = json.loads(path.read_bytes())
         path.write_text(
-            json.dumps({key: fields[key] for key in fields.keys() - {"docker_kept", "needs_setup", "setups"}})
+            json.dumps(
+                {key: fields[key] for key in fields.keys() - {"docker_kept", "needs_setup", "setups", "data_sources"}}
+            )
         )
     assert records.read(record.path) == before
     assert RepositorySettings(tmp_path, [str(tmp_path)]).read() == values
+
+
+@opens_unreleased("its ledger of volumes")
+def test_a_ledger_of_volumes(tmp_path: Path) -> None:
+    settings = {"socket": "", "engine": "/engine", "owner": "main.1", "root": "/srv/shop", "projects": ["shop"]}
+    source = {
+        "key": "main",
+        "name": "shop",
+        "settings": settings,
+        "folder_project": "shop",
+        "own_folder_project": "fix",
+    }
+    volumes = {"waiting": {"fix--a": {"Name": "fix--a"}}, "copying": ["fix--a"], "seeded": ["fix--b"]}
+    (tmp_path / "1.volumes").write_text(json.dumps({"version": 1, "source": source, **volumes}))
+    stored = ledger.read(record := str(tmp_path / "1.json"))
+    assert stored[1:] == ({"fix--a": {"Name": "fix--a"}}, ("fix--a",), ("fix--b",))
+    assert (stored.source.name, stored.source.settings.projects) == ("shop", ("shop",))
+    assert ledger.update(record, lambda _: stored._replace(seeded=())) == ledger.read(record) != stored
 
 
 @opens_unreleased("its private image tags", "its long names")

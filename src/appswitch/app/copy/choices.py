@@ -46,6 +46,7 @@ class Choices(NamedTuple):
     expose: Sequence[str] = ()  # as they were typed
     docker: bool | None = None
     setup: str | None = None  # "" for none
+    data_from: str | None = None  # the name of a copy, or "" for none
     sandbox: SandboxChoices = SandboxChoices()
     only: bool = False
     forget_parts: bool = False

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from appswitch.app import host_ports
-from appswitch.app.copy import hosts, preparation
+from appswitch.app.copy import data_source, hosts, preparation
 from appswitch.app.copy.discovery import Run
 from appswitch.app.copy.locate import Locator
 from appswitch.app.copy.remembered_commands import link_to
@@ -16,7 +16,7 @@ from appswitch.app.sandbox.store import Confinement
 from appswitch.control.errors import SwitchError
 
 NAMES = (
-    *("command", "setup", "host-ports", "docker", "env-file", "parts"),
+    *("command", "setup", "data-from", "host-ports", "docker", "env-file", "parts"),
     *("sandbox", "read", "write", "hide", "pass-env", "egress-allow", "egress-report", "egress-proxy"),
 )
 #: What a setting applies to.
@@ -54,6 +54,9 @@ def _of_repository(locator: Locator, folder: Path) -> Iterator[RememberedValue]:
         yield RememberedValue("command", shown, scope, partial(locator.commands.write, folder, ()))
     if line := values.setups.get(settings.subfolder):
         yield RememberedValue("setup", line, scope, partial(preparation.store_setup, settings, ""))
+    if key := values.data_sources.get(settings.subfolder):
+        shown = data_source.shown(locator.copies, key)
+        yield RememberedValue("data-from", shown, scope, partial(data_source.store, settings, ""))
     if values.host_ports:
         unset = partial(settings.update, lambda values: values._replace(host_ports=()))
         yield RememberedValue("host-ports", host_ports.listed(values.host_ports), scope, unset)

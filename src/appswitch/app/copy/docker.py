@@ -10,7 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.app import docker_plan
-from appswitch.app.copy import planning
+from appswitch.app.copy import data_source, planning
 from appswitch.app.copy.locate import Copy
 from appswitch.app.copy.placement import CopyPlacement
 from appswitch.app.plan import Plan
@@ -33,6 +33,7 @@ def check_choice(copy: Copy, plan: Plan) -> None:
             "a sandbox cannot have --docker, because a container could lead out of it: leave one of them out, or "
             "start the services outside, and name their ports with --host-ports"
         )
+    data_source.check_choice(copy, plan)
 
 
 def choice_of(copy: Copy, plan: Plan) -> bool | None:
@@ -44,22 +45,23 @@ def choice_of(copy: Copy, plan: Plan) -> bool | None:
 
 
 def added(copy: Copy, plan: Plan, placement: CopyPlacement, *, distributed: bool) -> Plan:
-    """Return the plan with the copy's own Docker, if it is to have that. Raises SwitchError."""
-    if (choice := choice_of(copy, plan)) is False:
-        return plan
-    state, record = placement.state, placement.record
-    is_installed = contexts.is_installed(planning.environment())
+    """Return the plan with the copy's own Docker, if it is to have that, and choose its data. Raises SwitchError."""
+    state, record, choice = placement.state, placement.record, choice_of(copy, plan)
+    is_installed = choice is not False and contexts.is_installed(planning.environment())
     is_expected = bool(choice or record.docker_owner) or (is_installed and _uses_docker(plan))
     was_confined = placement.previous is not None and placement.previous.origin.is_sandboxed
     is_kept = state.has_runner() and not placement.replaced and not was_confined
     is_inside = confine.is_nested()  # then the copy's own socket answers for the engine
-    if not choice and is_kept and (is_inside or not (is_installed and is_expected)):  # a restart would gain nothing
-        return of_running(copy, plan, state)
+    if choice is None and is_kept and (is_inside or not (is_installed and is_expected)):  # a restart would gain nothing
+        plan = of_running(copy, plan, state)
+        data_source.assign(copy, plan, placement, plan.docker)
+        return plan
     if choice:
         _check_possible(plan, state, distributed=distributed)
-    elif distributed or not is_installed:
-        return plan
-    if (settings := _settings(copy, record, state, plan.env)) is None:
+    is_wanted = choice or (is_installed and not distributed)
+    settings = _settings(copy, record, state, plan.env) if is_wanted else None
+    data_source.assign(copy, plan, placement, settings)
+    if settings is None:
         return plan
     if is_expected and not (settings.refusal or is_inside or contexts.is_asleep(settings.engine)):
         with suppress(DockerError):  # the engine is down, so the runner does that later
@@ -117,6 +119,7 @@ def remember(copy: Copy, plan: Plan) -> None:
         if plan.asks_for_docker:
             warn("docker = true has no effect in a sandbox, because a container could lead out of it")
         return
+    data_source.remember(copy, plan)
     if (choice := copy.choices.docker) is not None:
         copy.copies.settings_of(copy.file.parent).update(lambda values: values._replace(docker=choice))
     if _remembered(copy) is False and (plan.asks_for_docker or _uses_docker(plan)):

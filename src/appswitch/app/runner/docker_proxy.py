@@ -28,9 +28,11 @@ from appswitch.features.docker import housekeeping, link, servers
 from appswitch.features.docker.link import RunningContainer
 from appswitch.features.docker.settings import DockerError, DockerSettings
 from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.linux import libc
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.states import UP
+from appswitch.text import diagnostics
 
 #: Seconds after which a proxy that reads no message is replaced, and the least between two starts.
 _SEND_TIMEOUT, _MIN_LIFETIME = 10.0, 1.0
@@ -212,6 +214,9 @@ class DockerProxy:
                     self._on_state([RunningContainer.from_json(row) for row in rows], gateways)
                 case {"op": "warning", "part": key, "text": text}:
                     self._warn(text, key)
+                case {"op": "note", "part": key, "pid": pid, "text": text}:
+                    if key or not _write_to_terminal(pid, text):  # `app up` prints what is logged for a part
+                        self._report(key, text)
 
     def _on_state(self, containers: Sequence[RunningContainer], gateways: Sequence[str]) -> None:
         if containers != self.containers or not self.is_ready:
@@ -234,3 +239,12 @@ class DockerProxy:
         if text not in self._warned:
             self._warned[text] = None
             self._report(key, f"warning: {text}")
+
+
+def _write_to_terminal(pid: int, text: str) -> bool:
+    """Write a line to the standard error of a process, if that is a terminal. Return whether it was written."""
+    with suppress(OSError):
+        if os.readlink(path := f"/proc/{pid}/fd/2").startswith("/dev/pts/"):
+            with libc.closing_fd(os.open(path, os.O_WRONLY | os.O_NOCTTY | os.O_NONBLOCK)) as terminal:
+                return os.write(terminal, diagnostics.line(text)) > 0
+    return False

@@ -37,9 +37,9 @@ def projects(root: Path, subfolder: str) -> set[str]:
 
 def describe(root: Path, subfolder: str, owners: Collection[str]) -> DockerFolder:
     """Describe the checkout at `root`, whose application is in `subfolder`."""
-    expected = projects(root, subfolder) or {_as_project(root.name)}
+    expected = projects(root, subfolder) or {as_project(root.name)}
     clone = str(git_layout.repository(root))
-    return DockerFolder(str(root), clone, expected, _creation_time(root), _as_project(root.name), owners)
+    return DockerFolder(str(root), clone, expected, _creation_time(root), as_project(root.name), owners)
 
 
 def marks(root: Path) -> set[str]:
@@ -77,10 +77,10 @@ def _first_commits(root: Path) -> list[str]:
 
 def _project_of(file: Path) -> str:
     named = _NAME_VARIABLE.search(_text(file.with_name(".env"))) or _NAME_KEY.search(_text(file))
-    return _as_project(named[1] if named else file.parent.name)
+    return as_project(named[1] if named else file.parent.name)
 
 
-def _as_project(text: str) -> str:
+def as_project(text: str) -> str:
     return re.sub(r"[^a-z0-9_-]", "", text.lower()).lstrip("_-")
 
 

@@ -17,6 +17,7 @@ from appswitch.app.store.registry import CopyRegistry
 from appswitch.features.docker import contexts, names, usage
 from appswitch.features.docker.engine import DockerEngine
 from appswitch.features.docker.names import CONTAINERS, FOLDER_LABEL, OWNER_LABEL, PROJECT_LABEL, VOLUMES, labels_of
+from appswitch.features.docker.seeding import ledger
 from appswitch.features.docker.settings import DockerSettings, Document
 
 _SERVICE_LABEL = "com.docker.compose.service"
@@ -76,6 +77,8 @@ def _with_names(settings: DockerSettings, registry: CopyRegistry, record: CopyRe
 def _notice(record: CopyRecord) -> str:
     pairs = (label.partition("=") for label in record.docker_kept or ())
     start = "which start empty; those that it may have shared before stay with the main folder"
+    if source := ledger.read(str(record.path)).source:
+        start = f"which start with the data of {source.name}"
     if projects := [value for key, _, value in pairs if key == PROJECT_LABEL]:
         start = f"and keeps those of its Compose project {', '.join(projects)}"
     option = f" --as {record.as_name}" if record.as_name else ""

@@ -32,6 +32,7 @@ class RepositoryValues(NamedTuple):
     docker: bool | None = None  # None leaves the choice to the application's file, or to the default
     commands: Mapping[str, SharedCommand] = {}  # by the path of their folder below a checkout's root
     setups: Mapping[str, str] = {}  # the lines of --setup, by the same keys
+    data_sources: Mapping[str, str] = {}  # the copies of --data-from (`data_source.py`), by the same keys
 
 
 class RepositorySettings:
@@ -106,6 +107,7 @@ def _encode(repository: Path, values: RepositoryValues) -> dict[str, object]:
         "docker": values.docker,
         "commands": {folder: command._asdict() for folder, command in values.commands.items()},
         "setups": values.setups,
+        "data_sources": values.data_sources,
     }
 
 
@@ -116,6 +118,6 @@ def _decode(fields: Any) -> RepositoryValues:
         folder: SharedCommand(start_command.decode(command["words"]), start_command.decode(command["checkouts"]))
         for folder, command in fields["commands"].items()
     }
-    setups = dict(fields.get("setups", {}))
-    start_command.decode(list(setups.values()))  # raises TypeError unless they are strings
-    return RepositoryValues(host_ports.parse([fields["host_ports"]]), fields["docker"], commands, setups)
+    setups, sources = dict(fields.get("setups", {})), dict(fields.get("data_sources", {}))
+    start_command.decode([*setups.values(), *sources.values()])  # raises TypeError unless they are strings
+    return RepositoryValues(host_ports.parse([fields["host_ports"]]), fields["docker"], commands, setups, sources)

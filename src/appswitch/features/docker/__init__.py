@@ -3,6 +3,7 @@
 A *copy* is one running application. A *separate* copy, that of a git worktree, of a second clone or of `--as`, has a
 prefix before the names of its containers, volumes and networks. The *main* copy has none. The engine holds all state,
 in labels. `images/` gives a separate copy private tags, and `buildkit/` does that for builds over HTTP/2.
+`seeding/` fills its new volumes with the data of another copy.
 
 Start reading at `endpoints.py`, which says what happens to each request, and at `proxy.py`, which does that. The
 decisions are in `names.py`, `creation.py`, `filters.py`, `replies.py` and `ports.py`. `exchange.py` speaks HTTP to a

@@ -66,6 +66,7 @@ class Creation:
     """Rewrites the body of one request in place. The methods raise DockerError for what cannot be separated.
 
     `warnings` collects what stays shared, and `new_volumes` the volumes to create first, so that they get our label.
+    `mounted_volumes` has the request that would create each named volume of a container.
     """
 
     def __init__(self, settings: DockerSettings, lookups: EngineLookups) -> None:
@@ -74,6 +75,7 @@ class Creation:
         self._lookups = lookups
         self.warnings: list[str] = []
         self.new_volumes: list[Document] = []
+        self.mounted_volumes: list[Document] = []
         #: Whether the container could use the copy's socket, and the path in whose place it has got that.
         self._can_be_served = False
         self._asked_socket = ""
@@ -81,6 +83,7 @@ class Creation:
     def volume(self, body: Document) -> None:
         body["Name"] = self._names.real(field(body, "Name") or "")
         body["Labels"] = self._names.real_labels(field(body, "Labels"))
+        field(body, "Driver")
         self._check_device(field(body, "DriverOpts"))
 
     def network(self, body: Document) -> None:
@@ -254,10 +257,11 @@ class Creation:
         if source.startswith("/"):
             is_writable = "ro" not in rest.partition(":")[2].split(",")
             return f"{self._bound_path(source, is_writable=is_writable)}:{rest}"
-        if found := self._lookups.find(VOLUMES, source):
-            return f"{found['Name']}:{rest}"
-        name = self._names.real(source)
-        self.new_volumes.append({"Name": name, "Driver": driver, "Labels": self._names.real_labels(None)})
+        found = self._lookups.find(VOLUMES, source)
+        name = found["Name"] if found else self._names.real(source)
+        self.mounted_volumes.append({"Name": name, "Driver": driver, "Labels": self._names.real_labels(None)})
+        if not found:
+            self.new_volumes.append(self.mounted_volumes[-1])
         return f"{name}:{rest}"
 
     def _mount(self, mount: Document) -> None:
@@ -269,7 +273,11 @@ class Creation:
             mount["Source"] = found["Name"] if found else self._names.real(source)
             options = _table(mount, "VolumeOptions")
             options["Labels"] = self._names.real_labels(field(options, "Labels"))
-            self._check_device(field(field(options, "DriverConfig") or {}, "Options"))
+            config = field(options, "DriverConfig") or {}
+            self._check_device(field(config, "Options"))
+            if source:
+                driver = {"Driver": field(config, "Name") or "", "DriverOpts": field(config, "Options")}
+                self.mounted_volumes.append({"Name": mount["Source"], "Labels": options["Labels"], **driver})
 
     def _check_device(self, options: Document | None) -> None:
         """Warn of a volume whose driver mounts something that exists apart from it."""

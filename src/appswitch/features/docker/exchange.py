@@ -16,6 +16,7 @@ from http import HTTPStatus
 
 import h11
 
+from appswitch.control import wire
 from appswitch.features.docker.engine import BUFFER_SIZE, DockerEngine, EngineReply, Headers
 from appswitch.features.docker.settings import DockerError, Document
 
@@ -62,12 +63,19 @@ class Exchange:
     def headers(self) -> Headers:
         return self._request.headers.raw_items()
 
+    @property
+    def client_pid(self) -> int:
+        return wire.peer_credentials(self._sock)[0]
+
     def body(self) -> Iterator[bytes]:
         """Yield the body as it arrives."""
         if self._parser.they_are_waiting_for_100_continue:
-            self._send(h11.InformationalResponse(status_code=100, headers=[]))
+            self.send_continue()
         while isinstance(event := self._next_event(), h11.Data):
             yield bytes(event.data)
+
+    def send_continue(self) -> None:
+        self._send(h11.InformationalResponse(status_code=100, headers=[]))
 
     def take_over(self) -> tuple[socket.socket, bytes]:
         """Return the socket for another protocol, and what has been read beyond the request."""

@@ -10,6 +10,7 @@ The proxy's are:
     state    {containers, gateways, clients}; the running containers, the gateways at which they call the copy's parts,
              and the IDs of the containers that mount the copy's socket
     warning  {part, text}
+    note     {part, pid, text}; the progress of a request of the client with that pid
 """
 
 import json

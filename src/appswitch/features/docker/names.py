@@ -16,7 +16,7 @@ GATEWAY_LABEL = "appswitch-app.gateway"  # what stands in for `host-gateway` (`g
 SOCKET_LABEL = "appswitch-app.socket"  # the path that the client asked for, where the copy's socket is mounted
 SUBNETS_LABEL = "appswitch-app.subnets"  # the fixed subnets that the client asked for, where the network has others
 OWN_LABELS = (OWNER_LABEL, PORTS_LABEL, GATEWAY_LABEL, SOCKET_LABEL, SUBNETS_LABEL)
-#: Begins the name of each of our helper containers (`doorway.py`).
+#: Begins the name of each doorway (`doorway.py`).
 DOORWAY_PREFIX = "appswitch-doorway-"
 #: The networks that every engine has, and `default`, which stands for the first.
 BUILT_IN_NETWORKS = ("bridge", "host", "none", "default")

@@ -45,7 +45,8 @@ def _run(argument: str) -> None:
     application = CopyInSwitch(*job["application"]) if "application" in job else None
     gateways = CopyGateways(settings, application, forwarding, machine, partial(runner.warn, ""))
     tracker = Tracker(settings, forwarding, gateways, runner)
-    proxy = Proxy(settings, tracker, job["opened"], runner.warn)
+    proxy = Proxy(settings, tracker, job["opened"], runner.warn, runner.note)
+    threading.Thread(target=proxy.seeder.recover, daemon=True).start()
     _start_vital_thread(partial(runner.serve, proxy, forwarding))
     _start_vital_thread(tracker.follow)
     _start_vital_thread(gateways.follow)
@@ -73,6 +74,9 @@ class _Runner:
 
     def warn(self, part: str, text: str) -> None:
         self._send(op="warning", part=part, text=text)
+
+    def note(self, part: str, pid: int, text: str) -> None:
+        self._send(op="note", part=part, pid=pid, text=text)
 
     def serve(self, proxy: Proxy, forwarding: PortForwarding) -> None:
         """Handle the runner's messages until it has gone."""

@@ -33,6 +33,8 @@ from appswitch.features.docker.names import (
 from appswitch.features.docker.new_volumes import CreationTurns, NewVolumes
 from appswitch.features.docker.prunes import Pruning
 from appswitch.features.docker.references import ABSENT, Referent
+from appswitch.features.docker.seeding.progress import SeedingProgress
+from appswitch.features.docker.seeding.seeder import Seeder
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
 from appswitch.features.docker.tracker import RecentStart, Tracker
 
@@ -41,16 +43,26 @@ _FILTERED_KINDS = {"before": CONTAINERS, "since": CONTAINERS, "volume": VOLUMES,
 
 
 class Proxy:
-    """The proxy of one copy. `opened` has the machine's ports of its URLs. `warn` takes a part's key and a text."""
+    """The proxy of one copy. `opened` has the machine's ports of its URLs.
+
+    `warn` takes a part's key and a text, and `note` has a client's pid between them.
+    """
 
     def __init__(
-        self, settings: DockerSettings, tracker: Tracker, opened: Collection[int], warn: Callable[[str, str], None]
+        self,
+        settings: DockerSettings,
+        tracker: Tracker,
+        opened: Collection[int],
+        warn: Callable[[str, str], None],
+        note: Callable[[str, int, str], None] = lambda part, pid, text: None,
     ) -> None:
         self.settings = settings
         self.tracker = tracker
         self.opened = opened
         self.warn = warn
+        self.note = note
         self.creations = CreationTurns()
+        self.seeder = Seeder(settings)
 
     def serve(self, sock: socket.socket, part: str) -> None:
         """Answer a client, which belongs to the part with this key or to none, and close its socket."""
@@ -91,6 +103,8 @@ class _Request:
         self._warnings: list[str] = []
         #: The volumes that the request has named, and that are another copy's.
         self._taken_volumes: list[str] = []
+        #: Whether the request creates the volumes that it names, and the seeder says what they start with.
+        self._is_seeding = False
 
     def handle(self, method: str, target: str) -> None:
         call = ApiCall.parse(method, target)
@@ -167,6 +181,7 @@ class _Request:
         if (
             hidden
             and kind != CONTAINERS
+            and not (kind == VOLUMES and self._is_seeding)
             and not self._names.owner_of(hidden)
             and PROJECT_LABEL not in labels_of(hidden)
         ):
@@ -249,9 +264,14 @@ class _Request:
     def _create(self, call: ApiCall) -> None:
         body, creation = self._exchange.read_body(), Creation(self._proxy.settings, self)
         shapes.check(body, shapes.CREATIONS[call.kind])
+        self._is_seeding = self._proxy.seeder.has_source()
         with NewVolumes(self._engine, self._proxy.creations) as new_volumes, ExitStack() as stack:
             call = self._rewrite_creation(call, body, creation)
-            new_volumes.add(creation.new_volumes)
+            client = SeedingProgress(self._exchange, partial(self._proxy.note, self._part))
+            if call.kind == VOLUMES:
+                self._proxy.seeder.expect(body, client)
+            seeded = self._proxy.seeder.seed(creation.mounted_volumes, client)  # these are never taken back
+            new_volumes.add([each for each in creation.new_volumes if each["Name"] not in seeded])
             for network in subnets.placeholders(body["Labels"], self._names) if call.kind == NETWORKS else ():
                 if self._engine.request(call, network).is_ok:  # otherwise another network has the subnet
                     stack.callback(self._engine.request, ApiCall("DELETE", "", (NETWORKS, network["Name"])))

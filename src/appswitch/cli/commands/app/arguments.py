@@ -44,6 +44,7 @@ def parse(values: Values) -> Choices:
         expose=tuple(values.all("--expose")),
         docker=_on_or_off(values, "docker"),
         setup=_setup(values),
+        data_from=_data_from(values),
         sandbox=_sandbox(values),
         only=values.flag("--only"),
         forget_parts=values.flag("--forget-parts"),
@@ -69,6 +70,14 @@ def _setup(values: Values) -> str | None:
     if not line.strip():
         raise UsageError("--setup takes a line for the shell, such as 'npm ci', or none")
     return "" if line.strip().lower() == "none" else line.strip()
+
+
+def _data_from(values: Values) -> str | None:
+    if (name := values.one("--data-from")) is None:
+        return None
+    if not (name := name.strip().lower()):
+        raise UsageError("--data-from takes the name of a copy, as `appswitch app ps --all` shows it, or none")
+    return "" if name == "none" else name
 
 
 def _env_files(values: Values) -> list[Path] | None:

@@ -54,6 +54,7 @@ _UP = Subcommand(
         Option("--forget-parts", "", "forget the parts that --only has named on this host"),
         start.FORGET_COMMAND,
         Option("--setup", "LINE", "run this once in each new worktree, before its parts, or none; remembered"),
+        Option("--data-from", "COPY", "fill new Docker volumes with that copy's data, or none; remembered"),
         _FORCE,
         _ALL_AT_ONCE,
         _READY_TIMEOUT,
@@ -74,7 +75,7 @@ _UP = Subcommand(
     option_groups={
         "Options": "--detach --only --forget-parts --forget-command --force --all-at-once --timeout --env-file "
         "--host-ports --expose --docker --no-docker",
-        "Options for new worktrees": "--setup",
+        "Options for new worktrees": "--setup --data-from",
         "Sandbox options": " ".join(option.name for option in arguments.SANDBOX_OPTIONS),
     },
     details="""
@@ -86,6 +87,9 @@ the repository, and wins over a Procfile. Words that all name parts of the folde
 
 A worktree that has never been started first gets the ignored files that the main folder's .worktreeinclude lists. Then
 the line of --setup runs in the copy. If that fails, the next `up` runs it again.
+
+With --data-from, each Docker volume that the copy creates starts once with the contents of that copy's matching volume,
+whose containers are paused meanwhile. New worktrees then do the same, but never the main folder.
 
 Once this host has seen the application on another, `up` starts only the parts that --only has named here. It refuses to
 add a part that another host runs, unless that has `instances`. That guards against mistakes, and is no lock.
