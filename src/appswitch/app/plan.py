@@ -60,6 +60,7 @@ class Part(NamedTuple):
     is_scalable: bool = False  # its file has `instances` or a formation, so it may run on several hosts
     is_per_host: bool = False  # it is a step that counts as finished only on the host where it has run
     dir: str = ""  # the value of its key `dir`, if it has that
+    usual_ports: Sequence[Sequence[int]] = ()  # for a start command, the fields of its `UsualPorts`
 
     @property
     def hostname(self) -> str:

@@ -1,19 +1,24 @@
-"""Decides which ports of a Procfile's processes get a URL. A Procfile does not say which of them speak HTTP.
+"""Decides which ports of a Procfile's processes, of a start command and of `app run` are servers, and which get a URL.
 
-Others are recognized by their port, because a probing request would put errors into their logs.
+Nothing says which of them speak HTTP. Others are recognized by their port, because a probing request would put errors
+into their logs. A port that the kernel has chosen is taken for a tool's own, unless the program prints a URL with it.
 """
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
+from appswitch.app.logs import COLOR
+from appswitch.app.parts.readiness import ObservedListener
 from appswitch.app.plan import URL_VARIABLE, Part
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps import app_tags
 
 #: The usual ports of databases, caches and message brokers.
 _DATABASE_PORTS = {1433, 1883, 2181, 3306, 4222, 4369, 5432, 5672, 6379, 6432, 9042, 9092, 11211, 11300, 25672, 27017}
-#: Those of SMTP and debuggers.
-_OTHER_PORTS = {25, 587, 1025, 2345, 2525, 5005, 5678, 9229, 12345}
+_MAIL_PORTS = {25, 587, 1025, 2525}
+_DEBUGGER_PORTS = {2345, 5005, 5678, 9229, 12345}
+_OTHER_PORTS = _MAIL_PORTS | _DEBUGGER_PORTS
+_PRINTED_PORT = re.compile(r"\bhttps?://(?:\[[0-9a-f:]*\]|[\w.-]+):(\d{1,5})\b")
 
 
 def opens_ports(part: Part) -> bool:
@@ -26,11 +31,34 @@ def is_private(part: Part) -> bool:
     return part.options.has_tag(app_tags.PRIVATE)
 
 
-def web_ports(part: Part, ports: Iterable[int]) -> list[int]:
-    """Return those of the TCP ports of a part with `opens_ports` that are probably meant for a browser."""
-    excluded = _DATABASE_PORTS if part.opens_any else _DATABASE_PORTS | _OTHER_PORTS
-    own = part.env.get("PORT")
-    return [port for port in ports if str(port) == own or (port < FIRST_EPHEMERAL_PORT and port not in excluded)]
+def printed_ports(lines: Iterable[str]) -> set[int]:
+    """Return the ports of the HTTP URLs in a program's output."""
+    return {int(port) for line in lines for port in _PRINTED_PORT.findall(COLOR.sub("", line))}
+
+
+def web_ports(
+    listeners: Iterable[ObservedListener], part: Part | None = None, printed: Container[int] = ()
+) -> list[int]:
+    """Return the ports that are probably meant for a browser, of a part with `opens_ports` or else of a command."""
+    excluded = _DATABASE_PORTS if part and part.opens_any else _DATABASE_PORTS | _OTHER_PORTS
+    own = part and part.env.get("PORT")
+    return sorted(
+        {
+            each.port
+            for each in listeners
+            if each.protocol == "tcp"
+            if str(each.port) == own or each.port in printed or (each.has_fixed_port and each.port not in excluded)
+        }
+    )
+
+
+def fixed_ports(listeners: Iterable[ObservedListener], printed: Container[int] = ()) -> set[int]:
+    """Return the ports of a program's servers that it would have again at its next start. A debugger is no server."""
+    return {
+        each.port
+        for each in listeners
+        if each.has_fixed_port and (each.port not in _DEBUGGER_PORTS or each.port in printed)
+    }
 
 
 def may_serve_pages(port: int) -> bool:

@@ -10,8 +10,10 @@ from appswitch.control.errors import SwitchError
 WAITING, BLOCKED, STARTING, READY, RESTARTING = "waiting", "blocked", "starting", "ready", "restarting"
 #: DONE means that a `once` step has succeeded. EXITED means that any other part has exited with 0.
 STOPPING, STOPPED, DONE, EXITED, FAILED = "stopping", "stopped", "done", "exited", "failed"
-#: Only `diagnosis` sets these. In order: the runner was killed; the part has no switch; the runner did not start it.
-ORPHANED, DISCONNECTED, RUNNING = "orphaned", "disconnected", "running"
+#: A start command has not listened in time, or the runner has not started the program, and cannot tell if it is ready.
+RUNNING = "running"
+#: Only `diagnosis` sets these. In order: the runner was killed; the part has no switch.
+ORPHANED, DISCONNECTED = "orphaned", "disconnected"
 #: Only `listing` sets these. In order: no host runs the part; no host reports whether the step has run.
 MISSING, UNKNOWN = "missing", "unknown"
 
@@ -38,6 +40,7 @@ class InstanceStatus(NamedTuple):
     hints: Sequence[str] = ()  # possible causes of a failure, such as the switch's notices about the last one
     stop_timeout: float | None = None
     is_outdated: bool = False  # a deploy has yet to replace or remove it
+    usual_ports: Sequence[Sequence[int]] = ()  # for a start command, the `UsualPorts` of its next start
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> InstanceStatus:
@@ -54,7 +57,7 @@ class InstanceStatus(NamedTuple):
 
     @property
     def is_ok(self) -> bool:
-        return self.state in (READY, DONE, EXITED)
+        return self.state in (READY, RUNNING, DONE, EXITED)
 
 
 class DeployStatus(NamedTuple):
@@ -96,9 +99,9 @@ def unsettled(rows: Iterable[InstanceStatus], keys: Collection[str]) -> list[Ins
 
 
 def urls(rows: Iterable[InstanceStatus]) -> dict[str, str]:
-    """Map the URLs of the ready instances to the names of the instances that have them first."""
+    """Map the URLs of the started instances to the names of the instances that have them first."""
     found: dict[str, str] = {}
     for row in rows:
-        for url in row.urls if row.state == READY else ():
+        for url in row.urls if row.state in (READY, RUNNING) else ():
             found.setdefault(url, row.name)
     return found

@@ -242,6 +242,13 @@ class OpenPorts(Message, op="open_ports"):
     ports: list[Fd]  # one socket for each of `places`, in a wrapper (`linux.sockets.wrapped`)
 
 
+class OpenIdlePort(Message, op="open_idle_port"):
+    """Gives a worker the port of a URL whose part is down. `ClosePorts` for no program takes it away."""
+
+    places: list[PublishedSocket]
+    ports: list[Fd]  # as for `OpenPorts`
+
+
 class ClosePorts(Message, op="close_ports"):
     """Takes published ports from an attached program."""
 

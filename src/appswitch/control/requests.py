@@ -277,6 +277,21 @@ class OpenPort(ControlRequest, op="open"):
     port: Annotated[int, (1, 65535)]
 
 
+class ClosePort(ControlRequest, op="close"):
+    """Undoes `OpenPort`."""
+
+    program: int
+    port: Annotated[int, (1, 65535)]
+
+
+class ReportPartPorts(ControlRequest, op="report_part_ports"):
+    """Lists the ports with a URL of the caller's application with the digest `file` (`model.apps.focus.PartPort`)."""
+
+    file: str
+    folder: str
+    ports: Sequence[tuple[Annotated[int, (1, 65535)], str, str, str]]
+
+
 class SetFocus(ControlRequest, op="focus"):
     """Focuses the caller's application with the digest `file`. With `forward`, all its TCP ports reach the host."""
 

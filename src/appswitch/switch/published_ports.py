@@ -72,7 +72,7 @@ def withheld(entry: ProgramEntry, focus: FocusState, entries: Iterable[ProgramEn
     for item in missing_exposures(entry):
         rival, holder = focus.rival(key, item.places()), other_copy_at(entry, item.places(), entries)
         start = f"port {item.host_port} of this host"
-        if holder and (holder.identity.uid != key[0] or holder.opens(item.host_port)):
+        if holder and (holder.identity.uid != key[0] or _opens_any(holder, item.places())):
             warnings[item] = f"{start} is taken by {holder.identity.label}: this copy gets it when that one stops"
         elif name := rival.name if rival else holder and holder.identity.name:
             warnings[item] = f"{start} leads to {name}: `appswitch app focus` moves it to this copy"
@@ -99,6 +99,10 @@ def other_copy_at(
 
 def _holds_any(entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
     return any(place.overlaps(taken) for place in places for taken in entry.places)
+
+
+def _opens_any(entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
+    return any(place.overlaps(own) for item in entry.options.open for own in item.places() for place in places)
 
 
 def why_unavailable(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry] | None) -> str:
@@ -230,12 +234,28 @@ def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0)
         entry.fds["ports"], fds = fds[:keep], fds[keep:]
     for place, fd in zip(entry.places[keep:], fds, strict=True):
         if place not in still_published:
-            with contextlib.suppress(OSError), socket.socket(fileno=wrapped.copy_socket(fd)) as sock:
-                # A worker may hold it a moment longer, which must not block the next program's bind().
-                sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-                sock.shutdown(socket.SHUT_RDWR)  # this fails if it is not listening
+            shut_down(fd)
     entry.places = entry.places[:keep]
     return fds
+
+
+def shut_down(wrapper: int) -> None:
+    """Free a socket's port. A worker may hold the socket a moment longer, which must not block the next bind()."""
+    with contextlib.suppress(OSError), socket.socket(fileno=wrapped.copy_socket(wrapper)) as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        sock.shutdown(socket.SHUT_RDWR)  # this fails if it is not listening
+
+
+def bind_all(places: list[PublishedSocket], uid: int) -> dict[PublishedSocket, int]:
+    """Like `add`, but for no program. Return the wrappers of the sockets. Raises Refusal, and then binds none."""
+    sockets = {}
+    with contextlib.ExitStack() as undo:
+        for index, place in enumerate(places):
+            if (fd := _bind(place, uid, optional=index > 0)) is not None:
+                undo.callback(os.close, fd)
+                sockets[place] = fd
+        undo.pop_all()
+    return sockets
 
 
 def release_some(entry: ProgramEntry, places: Container[PublishedSocket], entries: Iterable[ProgramEntry]) -> list[int]:

@@ -19,7 +19,8 @@ from appswitch.model.service import Service
 from appswitch.table.codec import pack, unpack
 from appswitch.table.storage import TableStorage, with_prefix
 
-#: USED: a program has reached the machine's port. BOUND: one has bound it by number. SERVED: one had a listener there.
+#: USED: a program has reached the machine's port. BOUND: one has bound it by a number of its own choice. SERVED: one
+#: had a listener there, or has bound a number that the kernel had offered.
 USED, BOUND, SERVED = "used", "bound", "served"
 #: A virtual IP that needs more entries than the table holds gets one for `_EVERY_PORT`, so that it fails closed.
 MAX_ENTRIES, _EVERY_PORT = 100_000, 0
@@ -54,7 +55,7 @@ class OwnPorts:
         return use.label if use and use.kind != USED and _is_part(use.label) else None
 
     def add(self, program: Identity, port: int, kind: str) -> PortUse | None:
-        """Record a USED or BOUND port, unless it is bound already. Return its earlier use. Raises OSError."""
+        """Record the use of a port, unless it is bound already. Return its earlier use. Raises OSError."""
         with self._storage.transaction() as txn:
             return self._add(program.vip, port, PortUse(kind, program.label, _copy_of(program), program.uid), txn)
 

@@ -105,9 +105,9 @@ def follow(
         address = f"127.0.0.1:{resolver.getsockname()[1]}"
         shell = Shell(switch, {"PATH": path, "APPSWITCH_RESOLVER": address} | _GIT_USER)
         outputs = []
-        for line in lines:
+        for line in (each.replace("8000", port) for each in lines):
             start = len(shell.program.output())
-            status = shell.run(line.replace("8000", port))
+            status = shell.run(line)
             output = shell.program.output()[start:]
             assert is_as_documented(line, status, output), f"exit status {status} of {line!r}: {shell.program}"
             outputs.append(output)
@@ -140,16 +140,17 @@ def readme_worktrees() -> list[str]:
     """
     need("git")
     scripts = {
-        "npm": "basename $PWD >index.html; exec python3 -m http.server 8000",
+        "npm": "[ $1 = ci ] && exec cp .env installed; basename $PWD >index.html; exec python3 -m http.server 8000",
         "chromium": 'for url; do :; done; curl -sSf -x "socks5h://127.0.0.1:${2##*:}" "$url" >>"$HOME/pages"',
     }
     project = [
         'mkdir -p "$HOME/scripts" && PATH="$HOME/scripts:$PATH"',
         *(f"printf '#!/bin/sh\\n%s\\n' {shlex.quote(line)} >~/scripts/{name}" for name, line in scripts.items()),
         "chmod +x ~/scripts/* && mkdir notes && cd notes && git init -q && git commit -qm Start --allow-empty",
+        "echo A=1 >.env && echo .env >.gitignore",
     ]
     both_copies = (
-        "curl -sSf http://notes.localhost:8000/ http://fix-notes.localhost:8000/ && "
+        "grep -x A=1 installed && curl -sSf http://notes.localhost:8000/ http://fix-notes.localhost:8000/ && "
         "until grep -qx notes ~/pages && grep -qx fix ~/pages; do sleep 0.1; done"
     )
     clean_up = "appswitch app down && cd ../notes && appswitch app down && appswitch down"

@@ -54,7 +54,7 @@ def test_links_lead_to_the_same_copy_as_in_a_browser(folder_on, own_host):
     assert visit(back, "front.localhost:3100", "localhost:3100") == ["front/web#1", "back/web#1"]
     front.app("down", "web")
     [error] = visit(back, "front.localhost:3100")
-    assert "front at this port is not running" in error
+    assert "The part web of front is stopped" in error
 
 
 @pytest.mark.not_in("restart", reason="its set-up starts a server that is about to be stopped")
@@ -66,10 +66,9 @@ def test_a_daemon_is_not_ended_without_a_word(folder_on, own_host):
     """
     shop = folder_on(own_host, "daemons", text, "Procfile")
     shop.start("up", "-d").wait()
-    for part, state in (("db", "failed"), ("job", "exited")):
-        assert (
-            "in the background, which was stopped: run it in the foreground" in shop.wait_state(part, state)["detail"]
-        )
+    assert shop.wait_state("db", "ready")["detail"] == "its command has left it in the background"
+    assert "in the background, which was stopped: run it in" in shop.wait_state("job", "exited")["detail"]
     assert shop.wait_state("build", "exited")["detail"] == "exit code 0"
     assert "it left sleep in the background" in shop.app("logs").stdout
+    shop.app("down")
     shop.wait_nothing_left()

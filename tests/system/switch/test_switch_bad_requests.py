@@ -227,6 +227,8 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "outside_access": {"target": "x", "entries": [], "host_ports": []},
         "add_fault": {"to": "x", "effect": "refuse", "cut": True},
         "open": {"program": 1, "port": 1},
+        "close": {"program": 1, "port": 1},
+        "report_part_ports": {"file": "", "folder": "", "ports": []},
         "launch-check": (launch := {"build": "", "run_dir": "", "has_run_dir_option": False, "arguments": ""}),
         "launch": launch | {"ifindex": 1, "nodename": "", "hosts": ""},
         "launch-veth": {"namespace_fd": 3},

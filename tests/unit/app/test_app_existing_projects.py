@@ -9,6 +9,7 @@ import pytest
 from appswitch.app import servers
 from appswitch.app.file import dotenv, loader, reading
 from appswitch.app.file.document import FileError
+from appswitch.app.parts.readiness import ObservedListener
 from appswitch.control.errors import SwitchError
 
 PART = '[a]\nrun = "x"\n'
@@ -210,5 +211,6 @@ def test_which_ports_of_a_procfile_get_a_link(shop):
     """
     plan = shop.load({"Procfile": procfile})
     assert [key for key, part in plan.parts.items() if servers.opens_ports(part)] == ["worker", "backend"]
-    assert servers.web_ports(plan.parts["backend"], [3000, 5173, 5432, 9229, 40000]) == [3000, 5173]
+    listeners = [ObservedListener("", "", "", 1, port, "tcp", "up", False) for port in (3000, 5173, 5432, 9229, 40000)]
+    assert servers.web_ports(listeners, plan.parts["backend"]) == [3000, 5173]
     assert plan.env["APPSWITCH_URL"] == "http://shop.localhost:3000"

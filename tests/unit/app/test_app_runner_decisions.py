@@ -1,7 +1,5 @@
 """The pure decisions about links inside a copy, debuggers' prompts, polling, dependencies and the choice of parts."""
 
-import math
-
 import pytest
 
 from appswitch.app.file.document import EXTERNAL, ONCE, RUN
@@ -35,9 +33,7 @@ def test_a_switch_is_polled_until_it_has_reported_a_listener():
     watch = PortWatch()
     watch.on_poll(10.0)
     assert (watch.must_poll(is_wanted=True), watch.must_poll(is_wanted=False)) == (True, False)
-    assert watch.on_report(is_wanted=False) == math.inf
-    assert not watch.must_poll(is_wanted=True)
-    assert 10.0 < watch.on_report(is_wanted=True) < 11.0
+    assert 10.0 < watch.on_report() < 11.0
     for now in (11.0, 12.0):
         assert watch.must_poll(is_wanted=True)
         watch.on_poll(now)

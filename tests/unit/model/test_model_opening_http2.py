@@ -6,7 +6,8 @@ from random import Random
 import pytest
 
 from appswitch.model.apps import opening_http2
-from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest, HttpError
+from appswitch.model.apps.error_pages import HttpError
+from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest
 from appswitch.model.apps.opening_http2 import PROMPT, host_of, without_acknowledgement
 from support.http2 import (
     ACK,

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from appswitch.app import status
-from appswitch.app.copy import data_folders, docker
+from appswitch.app.copy import command_ports, data_folders, docker
 from appswitch.app.copy.choices import Intent
 from appswitch.app.copy.locate import Copy
 from appswitch.app.copy.placement import CopyPlacement
@@ -112,6 +112,7 @@ def _completed(copy: Copy, change: CopyChange) -> CopyChange:
         plan = docker.of_running(copy, change.plan, placement.state, is_strict=change.intent is Intent.RUN)
     else:
         plan = docker.added(copy, change.plan, placement, distributed=change.distributed)
+    plan = command_ports.added(copy, plan)
     change = change._replace(plan=plan, keys=plan.with_host_steps(change.keys))
     data_folders.check(plan, change.starting(), change.placement.data_folders, change.running())
     return change

@@ -4,7 +4,8 @@ This is needed because the runner stops polling the switch once a part (an entry
 may have been killed. A *copy* is one running application, identified by its digest. This module does no I/O.
 """
 
-from appswitch.app import status
+from appswitch.app import servers, status
+from appswitch.app.file import start_command
 from appswitch.app.parts.readiness import Observation, ObservedProgram
 from appswitch.app.status import InstanceStatus
 from appswitch.app.store.state import RunStatus
@@ -17,7 +18,7 @@ _ORPHANED_DETAIL = "its runner was killed: use `appswitch app up` or `down`"
 
 def diagnose_instance(row: InstanceStatus, copy_digest: str, observation: Observation | None) -> InstanceStatus:
     """Return the corrected status of an instance whose runner is up. `observation` is None if no switch answers."""
-    if row.state != status.READY:
+    if row.state not in (status.READY, status.RUNNING):
         return row
     programs = observation.own_programs(copy_digest) if observation else ()
     program = next((each for each in programs if each.pid == row.pid), None)
@@ -57,6 +58,24 @@ def diagnose_copy(run: RunStatus, observation: Observation | None, *, has_runner
 def is_part(program: ObservedProgram) -> bool:
     """Return whether a program is a part, rather than a command of `app run` or a program that only holds a name."""
     return program.label not in (program.name, f"{program.name}/{COMMAND_PART}")
+
+
+def command_servers(run: RunStatus, observation: Observation) -> list[InstanceStatus]:
+    """Return a status for each command of `app run` in a copy that has a server."""
+    return [
+        InstanceStatus(
+            key=f"run:{program.pid}",
+            name=f"run:{program.pid}",
+            label=program.label or "",
+            needs=(),
+            state=status.RUNNING,
+            detail=f"by app run: {start_command.show(program.command)}",
+            pid=program.pid,
+            urls=[program.corrected_url(localhost_url(program.name or "", port)) for port in program.opens],
+        )
+        for program in observation.own_programs(run.digest)
+        if program.is_command and servers.fixed_ports(observation.listeners_of(program))
+    ]
 
 
 def _unrecorded_status(program: ObservedProgram, application: str) -> InstanceStatus:

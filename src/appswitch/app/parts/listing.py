@@ -43,13 +43,15 @@ def observe(run_dir: RunDir, run: RunStatus) -> Observation | None:
 def rows(
     run: RunStatus, observed: Observation | None, *, has_runner: bool, is_folder_gone: bool = False
 ) -> list[dict[str, Any]]:
-    """Return a row for each instance of a copy's parts, with its ports if the switch has answered."""
+    """Return a row for each instance of a copy's parts and each server of `app run`, with its ports if known."""
     ports, localhost, published = {}, {}, {}
     if observed:
         for program in observed.own_programs(run.digest):
             ports[program.pid] = sorted({each.port for each in observed.listeners_of(program)})
             localhost[program.pid] = program.localhost
             published[program.pid] = program.published
+    instances = diagnosis.diagnose_copy(run, observed, has_runner=has_runner)
+    instances += diagnosis.command_servers(run, observed) if observed else []
     return [
         {
             "app": run.name,
@@ -67,7 +69,7 @@ def rows(
             "focused": bool(observed and observed.focused),
             "localhost": list(localhost.get(row.pid or 0) or ()),
         }
-        for row in diagnosis.diagnose_copy(run, observed, has_runner=has_runner)
+        for row in instances
     ]
 
 

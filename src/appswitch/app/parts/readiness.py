@@ -16,6 +16,7 @@ from appswitch.control import client
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetApp
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
+from appswitch.model.apps.app_tags import COMMAND_PART
 from appswitch.model.apps.url_names import SUFFIX, with_host
 from appswitch.model.states import HEALTHY, UP
 
@@ -42,6 +43,13 @@ class ObservedProgram(NamedTuple):
     port_warnings: tuple[str, ...] = ()  # about its ports of `expose` that do not lead to it
     opens: tuple[int, ...] = ()  # the host's ports that are opened for it
     published: tuple[str, ...] = ()  # each ADDRESS:PORT of the host that `expose` leads to it
+    is_private: bool = False  # its opened ports admit only its own user
+    command: tuple[str, ...] = ()  # its first words, if it is of the asking user's copy and no runner has started it
+
+    @property
+    def is_command(self) -> bool:
+        """Whether `app run` has started it. A browser's dialer has the same label, but is managed."""
+        return not self.managed and self.label == f"{self.name}/{COMMAND_PART}"
 
     def corrected_url(self, url: str) -> str:
         """Correct one of its URLs: it has the full name if another program has the label."""
@@ -59,6 +67,11 @@ class ObservedListener(NamedTuple):
     protocol: str
     state: str
     loopback: bool
+    is_named_port: bool = False  # the port is in the ephemeral range, but the program has chosen its number
+
+    @property
+    def has_fixed_port(self) -> bool:
+        return self.port < FIRST_EPHEMERAL_PORT or bool(self.is_named_port)
 
     @property
     def is_server(self) -> bool:
@@ -110,6 +123,7 @@ def observe(run_dir: RunDir, copy_digest: str, names: Iterable[str] = ()) -> Obs
 
 def _program(row: Mapping[str, Any]) -> ObservedProgram:
     """Convert a row of the switch's reply. Its lists become tuples, because programs are used as keys."""
+    row = {**ObservedProgram._field_defaults, **row}  # the previous release's switch sends fewer
     values: list[Any] = [row[field] for field in ObservedProgram._fields]
     return ObservedProgram._make(tuple(value) if isinstance(value, list) else value for value in values)
 

@@ -4,7 +4,8 @@ Start reading at `runner.py`, which brings each instance (`instance.py`) to the 
 loop, and `clients.py` has its connections to commands. `sandbox_requests.py` answers those from inside a sandbox.
 
 A part starts when `dependencies.py` allows. The runner then asks the switch who listens, as often as `polling.py` says,
-until the part is ready, and afterwards when the switch reports a new listener (`notices.py`). `screen.py` turns its
+until the part is ready, and afterwards when the switch reports a new listener (`notices.py`).
+`url_ports.py` then opens the ports of its URLs. `screen.py` turns its
 output into lines for the log, and `warnings.py` finds what the user should be told of. When the part exits,
 `daemons.py` finds what it has left behind, and `exits.py` decides whether it has failed, and when it restarts.
 `stopper.py` drains and stops each part after those that need it.

@@ -17,10 +17,20 @@ STABLE_AFTER = 10.0
 
 
 class LeftBehind(NamedTuple):
-    """The names of the processes that outlive a part's command, and whether they serve a port."""
+    """The names of the processes that outlive a part's command, and whether they serve a port.
+
+    With `has_ended`, the command has left a server, whose last process has now exited too.
+    """
 
     names: Sequence[str] = ()
     is_server: bool = False
+    has_ended: bool = False
+
+
+def lives_on(part: Part, ports: set[int], earlier_ports: set[int]) -> bool:
+    """Return whether a part has detached: what its command has left serves `ports`, and lacks no `earlier_ports`."""
+    is_declared = not part.ports or not ports.isdisjoint(part.ports)
+    return part.kind != ONCE and bool(ports) and is_declared and earlier_ports <= ports
 
 
 def after_exit(part: Part, code: int, left: LeftBehind, *, was_ready: bool, was_stopped: bool) -> tuple[str, str]:
@@ -32,11 +42,13 @@ def after_exit(part: Part, code: int, left: LeftBehind, *, was_ready: bool, was_
         return status.DONE, f"{_left_text(left)}: {advice}" if left.names else ""
     detail = f"exit code {code}" if code >= 0 else f"killed by {_signal_name(-code)}"
     exited_early = code == 0 and not was_ready and (part.ready == LISTEN or bool(part.health))
-    if left.names:
+    if left.has_ended:
+        detail = "the server that it had left in the background has exited"
+    elif left.names:
         detail += f"; {_left_text(left)}: run it in the foreground, without `&` or an option such as --daemonize"
     elif exited_early:
         detail += " before it was ready; a server must stay in the foreground, and a step that ends uses `once`"
-    has_failed = code != 0 or exited_early or left.is_server
+    has_failed = code != 0 or exited_early or left.is_server or left.has_ended
     if part.restart == ALWAYS or (part.restart == ON_FAILURE and has_failed):
         return status.RESTARTING, detail
     return (status.FAILED, detail) if has_failed else (status.EXITED, detail)

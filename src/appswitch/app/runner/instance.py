@@ -7,10 +7,12 @@ from typing import NamedTuple
 from appswitch.app import status
 from appswitch.app.parts.readiness import ObservedProgram
 from appswitch.app.plan import Part
+from appswitch.app.runner.daemons import DaemonWatch
 from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.runner.polling import CpuActivity
 from appswitch.app.sandbox.settings import SandboxSettings
 from appswitch.app.status import InstanceStatus
+from appswitch.app.usual_ports import WAIT_TIME, UsualPorts
 from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.states import FAILING
 
@@ -41,6 +43,11 @@ class PartInstance:
     slow_start_reported: bool = False
     advice: str = ""  # what was last said about how to end its wait
     opened: dict[int, bool] = field(default_factory=dict)  # of a Procfile: whether each port tried could be opened
+    printed_ports: set[int] = field(default_factory=set)  # of its listeners, those for which it has printed a URL
+    fixed_ports: set[int] = field(default_factory=set)  # of its servers, when its command was last seen running
+    early_ports: set[int] = field(default_factory=set)  # those of them that it had soon enough to be awaited
+    next_ports: UsualPorts | None = None  # of a start command that has listened
+    daemon: DaemonWatch | None = None  # set once its command has exited and left a server
     last_lines: tuple[str, ...] = ()
     notices: list[str] = field(default_factory=list)  # from the switch, about the current process
     hints: tuple[str, ...] = ()
@@ -48,6 +55,11 @@ class PartInstance:
     ready_at: float = 0.0  # when it last became ready, or 0
     update: InstanceUpdate | None = None  # set while it is outdated
     is_on_trial: bool = False  # a rolling restart relies on it, and has not finished
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether its command runs, or the server that this has left in the background."""
+        return self.child is not None and (self.child.exit_code is None or self.daemon is not None)
 
     @property
     def is_returning(self) -> bool:
@@ -72,12 +84,37 @@ class PartInstance:
     def name(self) -> str:
         return self.part.instance_names[self.number - 1]
 
+    @property
+    def usual_ports(self) -> UsualPorts:
+        return UsualPorts(*self.part.usual_ports)
+
+    def url(self, port: int) -> str:
+        url = localhost_url(self.part.host, port)
+        return self.observed.corrected_url(url) if self.observed else url
+
+    def forget_process(self) -> None:
+        """Reset what describes its last process, before the next one starts."""
+        self.advice, self.slow_start_reported = "", False
+        self.activity = self.daemon = None
+        self.opened = {}
+        self.printed_ports, self.fixed_ports, self.early_ports = set(), set(), set()
+        self.notices.clear()
+
+    def note_ports(self, ports: set[int], age: float) -> None:
+        """Note the fixed ports of a start command that was started `age` seconds ago, for its next start."""
+        usual = self.usual_ports
+        is_early = age <= WAIT_TIME or self.early_ports.isdisjoint(ports)
+        self.early_ports |= ports if is_early else ports & usual.all
+        if ports and self.state != status.STARTING:
+            self.next_ports = usual.after(ports & self.early_ports)
+
     def status(self, stopping: PartProcess | None = None) -> InstanceStatus:
         """Return the instance's status. `stopping` is its previous process, if that is still being stopped."""
         part, child = self.part, self.child or stopping
         ports = [*part.opens, *(port for port, is_open in self.opened.items() if is_open)]
-        urls = [localhost_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else []
         detail = "for its previous process to stop" if stopping and self.state == status.WAITING else self.detail
+        if self.child and self.daemon and self.state == status.READY:
+            detail = "its command has left it in the background"
         if self.child and self.child.prompt:
             detail = f"at the prompt {self.child.prompt.strip()}: use `appswitch app attach {part.key}`"
         return InstanceStatus(
@@ -90,11 +127,12 @@ class PartInstance:
             pid=child.pid if child else None,
             process=child.key if child else None,
             namespace=child.tree.namespace if child else 0,
-            urls=list(map(self.observed.corrected_url, urls)) if self.observed else urls,
+            urls=[self.url(port) for port in dict.fromkeys(ports)] if self.child else [],
             failures=self.failures,
             last_lines=self.last_lines,
             stop_signal=part.stop_signal,
             hints=self.hints,
             stop_timeout=part.stop_timeout,
             is_outdated=self.update is not None,
+            usual_ports=self.next_ports or part.usual_ports,
         )

@@ -1,6 +1,5 @@
 """Decides how often the switch is asked about the parts, and when one that does not listen counts as ready."""
 
-import math
 from typing import NamedTuple
 
 #: A part that might never listen is ready after _IDLE_TIME seconds without CPU use, or at most _MAX_BUSY_TIME.
@@ -35,11 +34,9 @@ class PortWatch:
         self._owed_polls = 0
         self._polled_at = 0.0
 
-    def on_report(self, *, is_wanted: bool) -> float:
-        """Note a report, which `is_wanted` if any part's ports are watched. Return the time of the poll for it."""
+    def on_report(self) -> float:
+        """Note a report, and return the time of the poll for it."""
         self._has_reports = True
-        if not is_wanted:
-            return math.inf
         self._owed_polls = 2  # a switch that is adopting the part may list its listeners only at the second
         return self._polled_at + _REPORT_INTERVAL
 

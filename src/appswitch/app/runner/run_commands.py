@@ -9,7 +9,6 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.process import program_processes
-from appswitch.model.apps.app_tags import COMMAND_PART
 
 #: Seconds between two questions to the switch, while only such commands keep the runner up.
 _CHECK_INTERVAL = 1.0
@@ -39,8 +38,7 @@ class RunCommands:
             return True
         with suppress(SwitchError):  # without a switch, no command may control the application
             programs = readiness.observe(self._run_dir, self._digest).own_programs(self._digest)
-            commands = (program for program in programs if not program.managed)  # a browser's dialer is managed
-            if any(program.label == f"{program.name}/{COMMAND_PART}" for program in commands):
+            if any(program.is_command for program in programs):
                 self.valid_until = time.monotonic() + _CHECK_INTERVAL
                 return True
         return False

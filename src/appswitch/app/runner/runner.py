@@ -15,11 +15,11 @@ from functools import partial
 from appswitch.app import servers, status
 from appswitch.app.command import run_arguments
 from appswitch.app.file import start_command
-from appswitch.app.file.document import AUTO, ONCE, format_names
+from appswitch.app.file.document import AUTO, LISTEN, ONCE, format_names
 from appswitch.app.logs import LogLine
 from appswitch.app.parts import readiness
 from appswitch.app.parts.process_tree import STEP_INTERVAL
-from appswitch.app.parts.readiness import Observation, ObservedProgram
+from appswitch.app.parts.readiness import Observation, ObservedListener, ObservedProgram
 from appswitch.app.plan import Invocation, Part, Plan, needed
 from appswitch.app.runner import daemons, dependencies, exits, notices, polling, warnings
 from appswitch.app.runner.copy_docker import CopyDocker
@@ -31,15 +31,14 @@ from appswitch.app.runner.markers import Markers
 from appswitch.app.runner.part_process import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.app.runner.updates import DeployRequest
+from appswitch.app.runner.url_ports import UrlPorts
 from appswitch.app.status import InstanceStatus, Prompt
-from appswitch.control import client
+from appswitch.app.usual_ports import WAIT_TIME
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import OpenPort
 from appswitch.features.docker.settings import DockerSettings
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import program_processes
-from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps import app_tags
 
 #: The maximum number of programs that register with the switch at the same time.
@@ -65,7 +64,8 @@ class Runner:
         #: The variable that names the parts' browser, if that is the copy's window.
         self.browser_variable: Mapping[str, str] = {}
         self.distributed = False
-        self._has_plan = False
+        self._has_plan = self._is_ending = False
+        self._url_ports = UrlPorts(run_dir, self._report)
         self._instances: dict[str, list[PartInstance]] = {}
         self.stopper = Stopper(run_dir, plan.digest, self._report)
         self.deploy = Deploy(plan, self._instances, self.stopper, self._report)
@@ -137,10 +137,12 @@ class Runner:
         """Restart the running parts under the switch that has replaced theirs."""
         notices.watch(self._loop, self._run_dir, self.plan.digest, self._on_notice, self._on_listener_report)
         self._dialers.stop()
+        self._url_ports.publish_again()
         self.apply(self.restart_request({instance.part.key for instance in self.all_instances() if instance.child}))
 
     def stop(self, keys: Collection[str] | None, timeout: float | None) -> None:
         """Stop the parts in `keys`, or all parts if it is None. Without `timeout`, each part has its own."""
+        self._is_ending |= keys is None
         chosen = [key for key in self._instances if keys is None or key in keys]
         for key in chosen:
             for instance in self._instances[key]:
@@ -208,15 +210,17 @@ class Runner:
         """Handle exits, and start or stop what is due. Return the seconds until the next call is due, if any is."""
         self.is_dirty = False
         exited = [inst for inst in self.all_instances() if inst.child and inst.child.exit_code is not None]
-        left = {instance: self._left_behind(instance) for instance in exited}
-        ended = {instance: names for instance, names in left.items() if names is not None}
+        exited = [instance for instance in exited if not (instance.daemon and instance.daemon.is_waiting)]
+        ended = {instance: left for instance in exited if (left := self._left_behind(instance)) is not None}
         if ended or (self._must_observe() and time.monotonic() >= self._observe_at):
             self._observe()
-        for instance, names in ended.items():
-            self._after_exit(instance, names)
+        for instance, left in ended.items():
+            self._after_exit(instance, left)
         self._dialers.remove_exited()
         docker_deadline = self._update_docker()
         self._advance_deploy()
+        if self._has_plan and not self._is_switch_down:
+            self._url_ports.publish(self.plan, [] if self._is_ending else self.all_instances())
         self.stopper.step(self.plan.graph)
         self._start_due()
         self._markers.update(self._wanted_markers(), self.last_shell)
@@ -259,7 +263,7 @@ class Runner:
         return any(inst.child and inst.child.started_at > since for inst in self.all_instances())
 
     def _on_listener_report(self) -> None:
-        self._observe_at = min(self._observe_at, self._port_watch.on_report(is_wanted=self._wants_ports()))
+        self._observe_at = min(self._observe_at, self._port_watch.on_report())
         self.is_dirty = True
 
     def _observed(self) -> Observation:
@@ -273,6 +277,7 @@ class Runner:
         except SwitchError as error:  # the switch may be restarting
             self._observation = Observation(self._observation.cluster, host=self._observation.host)
             self._is_switch_down = True
+            self._url_ports.publish_again()
             self._observe_at = time.monotonic() + polling.poll_interval(polling.PORT_WATCH_TIME)
             for instance in self.all_instances():
                 if instance.state == status.STARTING:
@@ -281,13 +286,14 @@ class Runner:
         self._is_switch_down = False
         self._port_watch.on_poll(time.monotonic())
         programs = {program.pid: program for program in self._observation.own_programs(self.plan.digest)}
+        self._follow_ports(programs)
         for instance in self.all_instances():
             if (child := instance.child) and (program := programs.get(child.pid)):
                 child.program = program.number
                 instance.observed = program
                 if not child.tree.namespace:
                     child.tree.pin(program.namespace, [child.pid])
-                if child.exit_code is None:
+                if instance.is_alive:
                     self._update_readiness(instance, child, program)
             elif child and child.exit_code is None:  # it has not registered yet, or has lost its switch
                 instance.observed = None
@@ -298,45 +304,81 @@ class Runner:
         interval = self._port_watch.interval(has_recent_start=self._has_recent_start())
         self._observe_at = now + (polling.poll_interval(now - self._changed_at) if self._is_starting() else interval)
 
+    def _follow_ports(self, programs: Mapping[int, ObservedProgram]) -> None:
+        """Give the servers of the parts and of `app run` their URLs. `programs` has the copy's own by pid."""
+        try:
+            for instance in (each for each in self.all_instances() if servers.opens_ports(each.part)):
+                if (child := instance.child) and instance.is_alive and (program := programs.get(child.pid)):
+                    listeners = self._observation.listeners_of(program)
+                    printed = servers.printed_ports(child.screen.last_lines())
+                    instance.printed_ports |= printed.intersection(each.port for each in listeners)
+                    ports = servers.web_ports(listeners, instance.part, instance.printed_ports)
+                    self._url_ports.update_part(instance, program, ports)
+            commands = [each for each in programs.values() if each.is_command and each.is_private]
+            self._url_ports.update_commands(commands, self._observation)
+        except SwitchError:
+            self._port_watch.poll_again()
+
     def _update_readiness(self, instance: PartInstance, child: PartProcess, program: ObservedProgram) -> None:
-        """Open an instance's new ports, and mark it ready or report what it is waiting for."""
-        part = instance.part
-        if servers.opens_ports(part):
-            self._open_ports(instance, program)
-        if instance.state != status.STARTING or part.kind == ONCE:
-            return
-        observation = self._observation
+        """Mark an instance ready, or report what it is waiting for."""
+        part, observation, age = instance.part, self._observation, time.monotonic() - child.started_at
         if self._docker:
             observation = self._docker.with_container_ports(observation, part, program)
-        pending = readiness.unmet_condition(part, program, observation)
-        age = time.monotonic() - child.started_at
-        if instance.is_on_trial and (lack := readiness.unmet_by_comparison(part, program, self._observation, age)):
-            pending = lack
-        elif start_command.is_command(self.plan.file):  # its first server may not be its last
-            pending = None if self._has_settled(instance, child) else readiness.ready_condition(part)
-        elif pending and part.ready == AUTO and not part.health and self._has_settled(instance, child):
-            pending = None
-        if pending is None:
-            listeners = observation.listeners_of(program)
-            ports = sorted({listener.port for listener in listeners if readiness.serves(part, listener)})
-            where = ", ".join(instance.status().urls)
-            if ports and not where:
-                where = f"port {', '.join(map(str, ports))}"
-            self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
-            instance.ready_at = time.monotonic()
-            about_urls = servers.wrong_url_warning(part, instance.opened), warnings.unusable_url(part)
-            for warning in filter(None, (*program.port_warnings, *about_urls)):
-                self._report(part.key, instance.name, f"warning: {warning}")
-            if part.key not in self._warned and (advice := warnings.early_readiness(part, listeners)):
-                self._warned.add(part.key)
-                self._report(part.key, instance.name, f"warning: {advice}")
-            return
+        instance.fixed_ports = servers.fixed_ports(observation.listeners_of(program), instance.printed_ports)
+        is_command = start_command.is_command(self.plan.file)
+        if instance.state in (status.STARTING, status.RUNNING) and part.kind != ONCE:
+            pending = readiness.unmet_condition(part, program, observation)
+            if instance.is_on_trial and (lack := readiness.unmet_by_comparison(part, program, self._observation, age)):
+                pending = lack
+            elif is_command:
+                pending = self._lack_of_command(instance, child, age)
+            elif pending and part.ready == AUTO and not part.health and self._has_settled(instance, child):
+                pending = None
+            if pending is None:
+                self._set_ready(instance, program, observation.listeners_of(program))
+            elif is_command and age >= WAIT_TIME:
+                detail = f"it has yet {pending}"
+                self._set_state(instance, status.RUNNING, detail, f"running, but after {WAIT_TIME:g}s {detail}")
+            else:
+                self._report_wait(instance, child, pending)
+        if is_command:
+            instance.note_ports(instance.fixed_ports, age)
+
+    def _lack_of_command(self, instance: PartInstance, child: PartProcess, age: float) -> str | None:
+        """Describe what a start command must still do. At its first start, its first server may not be its last."""
+        if instance.usual_ports.all:
+            return instance.usual_ports.lack(instance.fixed_ports)
+        has_settled = age >= WAIT_TIME or self._has_settled(instance, child)
+        if not instance.fixed_ports and not any(instance.opened.values()):
+            return "to listen"
+        return None if has_settled else "to finish starting"
+
+    def _set_ready(self, instance: PartInstance, program: ObservedProgram, listeners: list[ObservedListener]) -> None:
+        part = instance.part
+        ports = sorted({listener.port for listener in listeners if readiness.serves(part, listener)})
+        where = ", ".join(instance.status().urls)
+        if ports and not where:
+            where = f"port {', '.join(map(str, ports))}"
+        self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
+        instance.ready_at = time.monotonic()
+        if program.published and start_command.is_command(self.plan.file):
+            places = ", ".join(f"http://{place}" for place in program.published)
+            self._report(part.key, instance.name, f"other machines reach it at {places}")
+        about_urls = servers.wrong_url_warning(part, instance.opened), warnings.unusable_url(part)
+        for warning in filter(None, (*program.port_warnings, *about_urls)):
+            self._report(part.key, instance.name, f"warning: {warning}")
+        if part.key not in self._warned and (advice := warnings.early_readiness(part, listeners)):
+            self._warned.add(part.key)
+            self._report(part.key, instance.name, f"warning: {advice}")
+
+    def _report_wait(self, instance: PartInstance, child: PartProcess, pending: str) -> None:
         instance.detail = f"waiting for it {pending}"
-        if not instance.slow_start_reported and age > _SLOW_START_TIME:
+        if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:
             instance.slow_start_reported = True
-            hint = '; if it never does, set ready = "start"' if pending == "to listen" and part.is_needed else ""
+            is_in_the_way = pending == "to listen" and instance.part.is_needed
+            hint = '; if it never does, set ready = "start"' if is_in_the_way else ""
             text = instance.status().detail if child.prompt else f"still {instance.detail}{hint}"
-            self._report(part.key, instance.name, text)
+            self._report(instance.part.key, instance.name, text)
 
     def _has_settled(self, instance: PartInstance, child: PartProcess) -> bool:
         now = time.monotonic()
@@ -346,33 +388,6 @@ class Runner:
             activity = activity.with_sample(now, sum(program_processes.cpu_ticks(process.pid) for process in tree))
         instance.activity = activity
         return activity.has_settled
-
-    def _open_ports(self, instance: PartInstance, program: ObservedProgram) -> None:
-        """Open the TCP ports that the part listens on, because a Procfile does not say whether it uses $PORT."""
-        part = instance.part
-        for port in servers.web_ports(part, self._ports_of(program, "tcp")):
-            if port in instance.opened:
-                continue
-            try:
-                client.request(self._run_dir, OpenPort(program=program.number, port=port))
-            except client.Refused as refusal:
-                instance.opened[port] = False
-                cause = str(refusal).partition(": ")[0]  # the switch's advice does not fit a Procfile
-                advice = f"free it or use another port, then run `appswitch app restart {part.key}`"
-                if "the URL " in cause:  # it is another user's
-                    advice = "give this copy another name with --as NAME"
-                text = f"warning: port {port} is not open to browsers, because {cause}: {advice}"
-                self._report(part.key, instance.name, text)
-            except SwitchError:
-                self._port_watch.poll_again()
-                return
-            else:
-                instance.opened[port] = True
-                if instance.state == status.READY:
-                    self._report(part.key, instance.name, f"also at {instance.status().urls[-1]}")
-
-    def _ports_of(self, program: ObservedProgram, protocol: str) -> list[int]:
-        return sorted({each.port for each in self._observation.listeners_of(program) if each.protocol == protocol})
 
     def _warn_of_changed_variables(self, keys: Collection[str], shell: Mapping[str, str]) -> None:
         """Report the parts that keep running although they would start with other variables now."""
@@ -479,11 +494,7 @@ class Runner:
     def _start(self, instance: PartInstance) -> None:
         part = instance.part
         self._finished_steps.discard(part.key)
-        instance.advice = ""
-        instance.activity = None
-        instance.slow_start_reported = False
-        instance.opened = {}
-        instance.notices.clear()
+        instance.forget_process()
         instance.hints = instance.hints or self._step_hints(part)
         launch = self._launch_of(instance, instance.shell)
         try:
@@ -514,25 +525,35 @@ class Runner:
             return warnings.changed_variables(sandbox.passed(old), sandbox.passed(new))
         return warnings.changed_variables(old, new)
 
-    def _left_behind(self, instance: PartInstance) -> list[str] | None:
-        """Return the names of the processes that outlive a successful command, or None while they may still exit."""
-        child = instance.child
+    def _left_behind(self, instance: PartInstance) -> exits.LeftBehind | None:
+        """Return what outlives a successful command, or None while that serves, or may still exit or begin to."""
+        part, child, now = instance.part, instance.child, time.monotonic()
         assert child is not None
         if child.exit_code != 0:
-            return []
+            return exits.LeftBehind()
         self.stopper.pin([child])
         names = daemons.names(child.tree.members(program_processes.scan()))
-        return None if names and time.monotonic() < child.exited_at + daemons.GRACE_PERIOD else names
+        is_in_grace_period = now < child.exited_at + daemons.GRACE_PERIOD
+        if not names:
+            return exits.LeftBehind(has_ended=instance.daemon is not None and not is_in_grace_period)
+        observation, is_starting = self._observed(), instance.state == status.STARTING
+        ports = servers.fixed_ports(observation.listeners_of(instance.observed) if instance.observed else ())
+        if instance.daemon or exits.lives_on(part, ports, set() if is_starting else instance.fixed_ports):
+            instance.daemon = daemons.DaemonWatch(self._loop, min(names), self._mark_dirty)
+            return None
+        is_server = part.ready == LISTEN or part.opens_any or start_command.is_command(self.plan.file)
+        is_awaited = is_starting and is_server and part.kind != ONCE and now < child.started_at + WAIT_TIME
+        if is_in_grace_period or is_awaited:
+            return None
+        return exits.LeftBehind(sorted(set(names.values())), is_server=bool(ports))
 
-    def _after_exit(self, instance: PartInstance, left_names: list[str]) -> None:
+    def _after_exit(self, instance: PartInstance, left: exits.LeftBehind) -> None:
         part = instance.part
         child = instance.child
         assert child is not None
         assert child.exit_code is not None
         was_ready = instance.state == status.READY
         was_stopped = child.program in self._observation.stopped
-        ports = self._ports_of(instance.observed, "tcp") if left_names and instance.observed else []
-        left = exits.LeftBehind(left_names, is_server=any(port < FIRST_EPHEMERAL_PORT for port in ports))
         state, detail = exits.after_exit(part, child.exit_code, left, was_ready=was_ready, was_stopped=was_stopped)
         instance.child = None
         timeout = part.stop_timeout if was_stopped else None  # what a crash has left must not delay the restart

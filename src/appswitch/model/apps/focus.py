@@ -4,7 +4,7 @@ Copies are ranked by their start, and `appswitch app focus` moves one to the top
 user that has a claim to it, so applications with different ports do not compete. A *place* is a host address and port.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import asdict, dataclass, field
 from typing import Any, NamedTuple
 
@@ -28,6 +28,19 @@ def key_of(uid: int, tags: Tags) -> CopyKey | None:
     return (uid, min(digests)) if digests else None
 
 
+class PartPort(NamedTuple):
+    """A port of the host that has a URL, with its part's name, key and state, as the runner reports them."""
+
+    host_port: int
+    name: str
+    key: str
+    state: str
+
+    @property
+    def label(self) -> str:
+        return f"{self.name}/{self.key.rpartition('/')[2]}"
+
+
 @dataclass(slots=True)
 class RankedCopy:
     """A running copy. It keeps its `names` and its claims to `places` while its parts restart.
@@ -36,6 +49,7 @@ class RankedCopy:
     wanted at the host's loopback: `forwarded` has the name of the program behind each, and `taken` says why the others
     are not available. `has_page_notice` is true once its output has said that its page uses plain `localhost`.
     `checkouts` has the roots of the checkouts of its `application`, starting with its own (`folder_routing.py`).
+    The switch holds the `part_ports` even while their parts are down, and then names the copy's `folder`.
     """
 
     uid: int
@@ -49,6 +63,8 @@ class RankedCopy:
     has_page_notice: bool = False
     application: str = ""
     checkouts: list[str] = field(default_factory=list)
+    part_ports: list[PartPort] = field(default_factory=list)
+    folder: str = ""
 
     @property
     def key(self) -> CopyKey:
@@ -62,6 +78,10 @@ class RankedCopy:
     def remember(self, names: Iterable[str], places: Iterable[PublishedSocket]) -> None:
         self.names = _latest(self.names, names)
         self.places = _latest(self.places, places)
+
+    def give_up(self, host_ports: Container[int]) -> None:
+        """End its claims to these opened ports."""
+        self.places = [place for place in self.places if not (place.by_host and place.host_port in host_ports)]
 
 
 class Rank(NamedTuple):
@@ -153,6 +173,7 @@ class FocusState:
             asdict(copy)
             | {
                 "places": [list(place) for place in copy.places],
+                "part_ports": [list(port) for port in copy.part_ports],
                 "forwarded": _pairs(copy.forwarded),
                 "taken": _pairs(copy.taken),
             }
@@ -179,8 +200,10 @@ class FocusState:
                 forwarded=dict(copy["forwarded"]),
                 taken=dict(copy["taken"]),
                 has_page_notice=copy["has_page_notice"],
-                application=copy.get("application", ""),  # the previous release stores neither
+                application=copy.get("application", ""),  # the previous release stores none of these
                 checkouts=list(copy.get("checkouts", ())),
+                part_ports=[PartPort(*port) for port in copy.get("part_ports", ())],
+                folder=copy.get("folder", ""),
             )
             for copy in document["copies"]
         ]

@@ -1,4 +1,4 @@
-"""HTTP at a port of `--open` (http://NAME.localhost): finds a request's Host header, and builds error responses.
+"""HTTP at a port of `--open` (http://NAME.localhost): finds a request's Host header, and words the errors.
 
 The status is 400 or 431 for a request that is not HTTP/1 or has no Host in its first 32 KiB, unless the focus takes it.
 The 404 page lists the URLs only for `localhost`, names below it and loopback addresses.
@@ -10,10 +10,11 @@ At an opened or forwarded port, the `Host` header must arrive within 10 s and wi
 """
 
 import re
-from collections.abc import Iterable, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable
 
 from appswitch.model.address import is_any, is_loopback, pack
+from appswitch.model.apps.error_pages import HttpError
+from appswitch.model.apps.focus import PartPort
 from appswitch.model.apps.opening import Url
 from appswitch.model.apps.url_names import SUFFIX
 
@@ -21,17 +22,6 @@ from appswitch.model.apps.url_names import SUFFIX
 MAX_HEAD = 32 * 1024
 #: The maximum number of names in a response, which must fit into a new socket's send buffer.
 MAX_LISTED = 50
-#: The module `html` escapes the same characters, but its tables would take 0.5 MiB in every switch.
-_ENTITIES = str.maketrans({"&": "&amp;", "<": "&lt;", ">": "&gt;", '"': "&quot;", "'": "&#x27;"})
-_REASONS = {
-    307: "Temporary Redirect",
-    400: "Bad Request",
-    403: "Forbidden",
-    404: "Not Found",
-    409: "Conflict",
-    431: "Request Header Fields Too Large",
-    503: "Service Unavailable",
-}
 _BROWSE_ADVICE = (
     "If an application expects this address, run `appswitch app browse` in its folder. That opens a window whose "
     "localhost is the application's."
@@ -107,44 +97,6 @@ def is_local(host: str) -> bool:
     return host.endswith(".localhost") or is_plain(host)
 
 
-class HttpError(NamedTuple):
-    """An error, or a redirect to `location`. With `urls`, even none, it is an HTML page that ends with `advice`."""
-
-    status: int
-    text: str
-    urls: Sequence[str] | None = None
-    advice: str = ""
-    location: str = ""
-
-    def encode(self, *, with_body: bool = True) -> bytes:
-        body = (f"AppSwitch: {self.text}\n" if self.urls is None else _page(self, self.urls)).encode()
-        location = f"Location: {self.location}\r\n" if self.location else ""
-        head = (
-            f"HTTP/1.1 {self.status} {_REASONS[self.status]}\r\n"
-            f"{location}"
-            f"Content-Type: text/{'plain' if self.urls is None else 'html'}; charset=utf-8\r\n"
-            "Content-Security-Policy: default-src 'none'; style-src 'unsafe-inline'\r\n"
-            "X-Content-Type-Options: nosniff\r\n"
-            "Cache-Control: no-store\r\n"
-            f"Content-Length: {len(body)}\r\n"
-            "Connection: close\r\n\r\n"
-        )
-        return head.encode() + (body if with_body else b"")
-
-
-def _page(error: HttpError, urls: Sequence[str]) -> str:
-    """Return an HTML page with so little markup that it can also be read in a terminal."""
-    items = "".join(f'<li><a href="{url}">{url}</a>\n' for url in map(_escape, urls))
-    title = _REASONS[error.status].lower()
-    return (
-        f'<!DOCTYPE html><html lang="en"><title>AppSwitch: {title}</title>\n'
-        "<style>html{color-scheme:light dark;font:17px/1.7 system-ui;max-width:40em;margin:12vh auto}</style>\n"
-        f"<h1>{title.capitalize()}</h1>\n<p>AppSwitch: {_escape(error.text)}\n"
-        + (f"<ul>\n{items}</ul>\n" if items else "")
-        + (f"<p>{_escape(error.advice)}\n" if error.advice else "")
-    )
-
-
 def unknown_host(host: str, urls: Iterable[Url]) -> HttpError:
     """Return a 404 that lists the URLs of the port, except to a page of another origin."""
     if not is_local(host):
@@ -160,7 +112,7 @@ def unknown_host(host: str, urls: Iterable[Url]) -> HttpError:
 
 def part_is_down(name: str) -> HttpError:
     advice = "retry, see `appswitch app ps`, or choose another copy with `appswitch app focus`"
-    return HttpError(503, f"{name} has the focus, but its part at this port is not running: {advice}.")
+    return HttpError(503, f"{name} has the focus, but its part at this port is not running: {advice}.", service=name)
 
 
 def folder_is_down(checkout: str) -> HttpError:
@@ -199,7 +151,8 @@ def page_is_unknown(name: str, link: str | None) -> HttpError:
 
 def not_listening(name: str, ports: Iterable[int]) -> HttpError:
     listed = " or ".join(map(str, sorted(set(ports))))
-    return HttpError(503, f"{name} does not listen on its port {listed} now, or is drained: retry, or see its output.")
+    text = f"{name} does not listen on its port {listed} now, or is drained: retry, or see its output."
+    return HttpError(503, text, service=name)
 
 
 def overloaded(name: str) -> HttpError:
@@ -215,8 +168,29 @@ def denied_to_program(name: str, rule: str) -> HttpError:
 
 
 def not_running(name: str) -> HttpError:
-    return HttpError(503, f"The part of {name} at this port is not running: retry, or see `appswitch app ps`.")
+    text = f"The part of {name} at this port is not running: retry, or see `appswitch app ps`."
+    return HttpError(503, text, service=name)
 
 
-def _escape(text: str) -> str:
-    return text.translate(_ENTITIES)
+def copy_is_down(name: str) -> HttpError:
+    text = f"{name} is not running: run `appswitch app up` in its folder."
+    return HttpError(503, text, service=name, title=f"{name} is not running")
+
+
+def part_does_not_answer(part: PartPort, folder: str) -> HttpError:
+    """Explain a URL's part from the state that its runner has reported. `folder` is that of its copy."""
+    logs, restart = f"`appswitch app logs {part.key}`", f"`appswitch app restart {part.key}`"
+    match part.state:
+        case "failed" | "exited":
+            state, advice = f"has {part.state}", f"{logs} shows why, and {restart} starts it again"
+        case "stopped":
+            state, advice = "is stopped", f"{restart} starts it"
+        case "blocked":
+            state, advice = "is blocked", "`appswitch app ps` shows the part that it needs"
+        case "ready" | "running":
+            state, advice = f"is {part.state}, but does not listen on this port, or is drained", f"see {logs}"
+        case _:
+            state, advice = f"is {part.state}", f"{logs} shows its progress"
+    text = f"The part {part.key} of {part.name} {state}. In {folder}, {advice}."
+    title = f"{part.key} {'does not answer' if part.state in ('ready', 'running') else state}"
+    return HttpError(503, text, service=part.label, title=title)

@@ -10,7 +10,8 @@ from typing import NamedTuple
 
 lazy import hpack
 
-from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest, HttpError, host_in
+from appswitch.model.apps.error_pages import HttpError
+from appswitch.model.apps.opening_http import MAX_HEAD, BadRequest, host_in
 
 _PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _FRAME_HEADER = 9

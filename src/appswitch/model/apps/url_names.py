@@ -129,6 +129,16 @@ class UrlNames:
         earliest = min(running, key=self._rank.__getitem__).uid
         return next(name for name, uid in matches if uid == earliest or uid == user())
 
+    def stopped_name(self, host: str, names: Iterable[str]) -> str | None:
+        """Return the one of these names that a host would select, if it does not run and no closer name does."""
+        domain = host.removesuffix(SUFFIX) if host.endswith(SUFFIX) else ""
+        by_domain = {spelling: name for name in names for spelling in (url_label(name), name)} if domain else {}
+        while domain and domain not in self.labels and domain not in self:
+            if domain in by_domain:
+                return None if by_domain[domain] in self else by_domain[domain]
+            domain = domain.partition(".")[2]
+        return None
+
     def _matches(self, host: str, opened: Container[str]) -> Iterator[tuple[str | None, int]]:
         """Yield each name that a host can mean with its user, the closest first. None stands for a reserved label."""
         domain = host.removesuffix(SUFFIX) if host.endswith(SUFFIX) else ""

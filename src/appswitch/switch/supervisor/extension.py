@@ -98,6 +98,9 @@ class SupervisorExtension:
 
     # Children
 
+    def on_worker_start(self, worker: Child) -> None:
+        """Send a new worker what the feature has for it, apart from its programs."""
+
     def on_child_start(self, node: LocalNode) -> None:
         """Send the first messages to the extension's `child`. `node` is this host's place in its cluster."""
 

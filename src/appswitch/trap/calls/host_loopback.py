@@ -17,7 +17,7 @@ from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
 from appswitch.model.routing.results import Deny, Direct, Refuse
 from appswitch.model.service import TCP
 from appswitch.peer.tcp import has_failed
-from appswitch.table.own_ports import BOUND, USED
+from appswitch.table.own_ports import BOUND, SERVED, USED
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports import detached_egress, egress
 from appswitch.trap.transports.attempt import Attempt
@@ -117,5 +117,7 @@ def note_bind(worker: Worker, program: TrappedProgram, port: int) -> None:
             return  # its listener is recorded, which saves most programs a write here
     elif use.kind != USED:
         return
-    if (earlier := own_ports.add(identity, port, BOUND)) is not None and earlier.kind == USED:
+    is_kernels_choice = (identity.vip, port) in worker.pending_binds.recent_ports  # it has looked for a free port
+    earlier = own_ports.add(identity, port, SERVED if is_kernels_choice else BOUND)
+    if earlier is not None and earlier.kind == USED:
         worker.notices.send(program, host_loopback.takeover_warning(port, earlier.label, identity.label))

@@ -4,16 +4,18 @@ An application is a set of programs that one file describes. Each has the tag `a
 """
 
 import socket
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import closing, suppress
 
 from appswitch.control.requests import CheckNamespace, ForgetPorts, GetApp
 from appswitch.control.validation import malformed
 from appswitch.linux.isolation import namespace
 from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps import app_tags, singletons
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.url_names import UrlNames
+from appswitch.model.identity import Identity
 from appswitch.model.marks import CHECK
 from appswitch.model.options.exposure import unserved_port_warning
 from appswitch.model.service import PROTOCOLS, TCP, UDP, Service
@@ -21,9 +23,12 @@ from appswitch.switch import published_ports
 from appswitch.switch.policy import owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import ProgramEntry
+from appswitch.table.own_ports import BOUND
 from appswitch.table.store import Table
 
 _MAX_NAMES = 2000
+#: The number of words that describe a command of `app run`.
+_SHOWN_WORDS = 8
 
 
 def application(view: View, table: Table, request: GetApp) -> Row:
@@ -37,12 +42,13 @@ def application(view: View, table: Table, request: GetApp) -> Row:
     focus = FocusState.from_document(table.focus())
     names = focus.url_names()
     parts = singletons.running_parts(table.records.of_kind(singletons.PART_RECORD))
+    identities = {entry.number: entry.identity for entry in view.entries}
     return {
         "cluster": view.cluster is not None,
         "host": view.host,
         "parts": [(part.label, part.host) for part in parts if app_tags.split(part.label)[0] in vips],
         "programs": [
-            _program_row(table, entry, focus, names)
+            _program_row(table, entry, focus, names, is_own=entry.copy == (view.caller_uid, request.file))
             | {"port_warnings": [*_port_warnings(entry, focus, view.entries, rows), *_url_warnings(entry, names)]}
             for entry in view.entries
             if entry.identity.name in vips or (app_tags.FILE, request.file) in entry.identity.tags
@@ -58,6 +64,7 @@ def application(view: View, table: Table, request: GetApp) -> Row:
                 "protocol": PROTOCOLS[row.proto],
                 "state": row.state,
                 "loopback": row.own_only,
+                "is_named_port": _is_named_port(table, row, identities),
             }
             for row in rows
             if row.remote or row.proto == UDP or listening.get(row.cookie)  # skip closed local listeners
@@ -69,6 +76,14 @@ def application(view: View, table: Table, request: GetApp) -> Row:
         "stopped": list(view.stopped),
         "focus": _focus_row(focus, view.caller_uid, request.file),
     }
+
+
+def _is_named_port(table: Table, row: Service, identities: Mapping[int, Identity]) -> bool:
+    """Return whether a local program has asked for a port of the ephemeral range by its number."""
+    if row.remote or row.proto != TCP or row.port < FIRST_EPHEMERAL_PORT or row.program not in identities:
+        return False
+    use = table.own_ports.get(identities[row.program], row.port)
+    return use is not None and use.kind == BOUND
 
 
 def forget_ports(view: View, request: ForgetPorts) -> None:
@@ -118,7 +133,7 @@ def _url_warnings(entry: ProgramEntry, names: UrlNames) -> list[str]:
     return [warning] if warning else []
 
 
-def _program_row(table: Table, entry: ProgramEntry, focus: FocusState, names: UrlNames) -> Row:
+def _program_row(table: Table, entry: ProgramEntry, focus: FocusState, names: UrlNames, *, is_own: bool) -> Row:
     identity, tags, network_namespace = entry.identity, dict(entry.identity.tags), 0
     with suppress(OSError):
         network_namespace = namespace.of_socket(entry.diags.queries)
@@ -133,6 +148,8 @@ def _program_row(table: Table, entry: ProgramEntry, focus: FocusState, names: Ur
         "label": app_tags.label(identity.name, identity.tags),
         "file": tags.get(app_tags.FILE),
         "managed": app_tags.MANAGED in tags,
+        "is_private": app_tags.PRIVATE in tags,
+        "command": entry.argv[:_SHOWN_WORDS] if is_own and app_tags.MANAGED not in tags else (),
         "health": health and health.state,
         "health_reason": health and health.detail,
         "denial": denial and denial.rule,

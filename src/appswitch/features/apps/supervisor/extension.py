@@ -36,6 +36,8 @@ class Applications(SupervisorExtension):
         dispatcher.on(requests.CheckPartClaims, self._part_hosts.check_claims)
         dispatcher.on(requests.AssignSingletons, self._part_hosts.assign)
         dispatcher.on(requests.OpenPort, self._open_requests.handle)
+        dispatcher.on(requests.ClosePort, self._open_requests.close)
+        dispatcher.on(requests.ReportPartPorts, self._focus.report_part_ports)
         dispatcher.on(requests.SetFocus, self._focus.handle)
         dispatcher.on(requests.InheritRank, self._focus.inherit_rank)
         dispatcher.on(requests.ReserveNames, self._focus.reserve_names)
@@ -49,6 +51,7 @@ class Applications(SupervisorExtension):
         self._part_hosts.open()
 
     def admit(self, entry: ProgramEntry, client_uid: int) -> list[str]:
+        self._focus.idle_ports.give_up(place for item in entry.declared_ports for place in item.places())
         return self._focus.check_url(entry) if entry.options.open else []
 
     def withheld_ports(self, entry: ProgramEntry) -> dict[Exposure, str]:
@@ -57,6 +60,9 @@ class Applications(SupervisorExtension):
     def on_programs_changed(self, entries: list[ProgramEntry]) -> None:
         self._focus.on_change(entries)
         self._part_hosts.on_programs_changed(entries)
+
+    def on_worker_start(self, worker: Child) -> None:
+        self._focus.idle_ports.on_worker_start(worker)
 
     def on_message(self, child: Child, message: Message) -> None:
         if isinstance(message, messages.Synchronized):

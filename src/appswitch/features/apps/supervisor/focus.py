@@ -15,16 +15,18 @@ from functools import partial
 
 from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import InheritRank, ReportCheckouts, ReserveNames, SetFocus
+from appswitch.control.requests import InheritRank, ReportCheckouts, ReportPartPorts, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
 from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.features.apps.supervisor.held_ports import HeldPorts
+from appswitch.features.apps.supervisor.idle_ports import IdlePorts
 from appswitch.features.apps.supervisor.program_ports import ProgramPorts
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
 from appswitch.model.apps import app_tags, folder_routing, page_routing
-from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, Rank, RankedCopy
+from appswitch.model.apps.focus import MAX_REMEMBERED, CopyKey, FocusState, PartPort, Rank, RankedCopy
+from appswitch.model.apps.opening import Opening
 from appswitch.model.apps.url_names import NameOwner, UrlNames
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options.exposure import Exposure
@@ -43,6 +45,9 @@ log = logging.getLogger("appswitch.supervisor")
 _RETRY_DELAY = 1.0
 _MAX_DIGEST_LENGTH = 64
 _MAX_NAME_LENGTH = 253
+_MAX_FOLDER_LENGTH = 1024
+#: The maximum number of ports that the switch holds for one copy while their parts are down.
+_MAX_PART_PORTS = 128
 #: The maximum total length of the paths in a report of checkouts, and the maximum number of reports that wait.
 _MAX_CHECKOUTS_LENGTH, _MAX_WAITING_REPORTS = 1 << 17, 256
 
@@ -52,10 +57,11 @@ class Focus:
 
     def __init__(self, context: SupervisorContext, save: Callable[[ProgramEntry], None]) -> None:
         self._context, self._loop = context, context.loop
-        held = HeldPorts(context, save)
-        self._ports = FocusPorts(held)
-        self.program_ports = ProgramPorts(context, held)
         self.barrier = WorkerBarrier(context)
+        self.idle_ports = IdlePorts(context, self.barrier, lambda: self._timer.start(0))
+        self._held = HeldPorts(context, save, self.idle_ports)
+        self._ports = FocusPorts(self._held)
+        self.program_ports = ProgramPorts(context, self._held)
         self._state = FocusState()
         self._stored = self._state.document()
         self._timer = Timer(self._loop, self.update)
@@ -122,6 +128,28 @@ class Focus:
             if copy is not None:
                 self.update()
         self._context.control.reply(client, {"ok": True})
+
+    def report_part_ports(self, client: ControlClient, request: ReportPartPorts) -> None:
+        """Replace the ports of one of the client's own copies. The reply says whether that has a runner yet."""
+        copy = self._state.find((client.uid, request.file))
+        if copy is not None and copy.runner:
+            ports = [
+                PartPort(port, name, *(folder_routing.as_text(text[:_MAX_NAME_LENGTH]) for text in texts))
+                for port, name, *texts in request.ports[:_MAX_PART_PORTS]
+                if name in copy.names
+            ]
+            copy.give_up({each.host_port for each in copy.part_ports} - {each.host_port for each in ports})
+            copy.part_ports, copy.folder = ports, folder_routing.as_text(request.folder[:_MAX_FOLDER_LENGTH])
+            self.update()
+        self._context.control.reply(client, {"ok": True, "is_known": bool(copy and copy.runner)})
+
+    def close_port(self, entry: ProgramEntry, opened: Opening) -> None:
+        """Take a port from a program whose options no longer have it."""
+        if (copy := self._state.find(entry.copy)) is not None:
+            copy.give_up([opened.host_port])  # the update renews the claim of any other program
+        fds = self._held.release(entry, [place for place in opened.places() if place in entry.places])
+        self.barrier.wait(partial(self._loop.close_later, fds))
+        self.update()
 
     def check_url(self, entry: ProgramEntry) -> list[str]:
         """Return the warnings for a program that opens a port. Raises Refusal if its URL is another user's."""
@@ -198,6 +226,8 @@ class Focus:
             self._close_stale_connections(before, members)
         if not self.program_ports.update(table, state):
             self._timer.start(0)
+        if not self._closing:
+            self.idle_ports.update({each.host_port: copy.uid for copy in state.copies for each in copy.part_ports})
 
     def _update_copies(self) -> Members:
         """Add new copies and drop those that have ended. Return the programs of each."""
@@ -224,6 +254,10 @@ class Focus:
                 with suppress(OSError):  # it has exited
                     self._watch_runner(copy, *procfs.stat_numbers(managed[-1].pid, procfs.STAT_PARENT))
         for copy in state.copies:
+            if not copy.runner:
+                copy.part_ports = []
+            ports = (Opening(each.host_port, each.host_port) for each in copy.part_ports)
+            copy.remember((), (place for port in ports for place in port.places()))
             if (report := self._checkouts.pop(copy.key, None)) is not None:
                 copy.application, copy.checkouts = report
         return members

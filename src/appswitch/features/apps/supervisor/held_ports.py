@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from appswitch.channel import messages
+from appswitch.features.apps.supervisor.idle_ports import IdlePorts
 from appswitch.model.apps.focus import MAX_PORTS_PER_PROGRAM
 from appswitch.model.identity import Refusal
 from appswitch.model.options.exposure import PublishedSocket
@@ -24,6 +25,7 @@ class HeldPorts:
 
     _context: SupervisorContext
     _save: Callable[[ProgramEntry], None]
+    _idle_ports: IdlePorts
 
     def add(self, entry: ProgramEntry, places: list[PublishedSocket], *, names_holder: bool) -> str | None:
         """Bind one port for a program, and pass it to its worker. Return the reason if that is impossible.
@@ -33,6 +35,7 @@ class HeldPorts:
         held_count, entries = len(entry.places), self._context.registry.entries.values()
         if held_count + len(places) > 2 * MAX_PORTS_PER_PROGRAM:
             return f"a program can have at most {MAX_PORTS_PER_PROGRAM} ports of the host"
+        self._idle_ports.give_up(places)
         try:
             published_ports.add(entry, places, entries, entry.identity.uid)
         except Refusal as refusal:

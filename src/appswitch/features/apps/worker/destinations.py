@@ -13,9 +13,9 @@ from appswitch.features.apps.worker.opened_clients import OpenedClient
 from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
 from appswitch.features.apps.worker.page_reports import PageReports
 from appswitch.model.apps import opening_http
+from appswitch.model.apps.error_pages import HttpError
 from appswitch.model.apps.folder_routing import FolderRoute
 from appswitch.model.apps.opening import Url
-from appswitch.model.apps.opening_http import HttpError
 from appswitch.model.apps.page_requests import Page
 from appswitch.model.apps.page_routing import PageRoute, Unplaced
 
@@ -135,5 +135,7 @@ class Destinations:
     def _error_without_service(self, client: OpenedClient) -> HttpError:
         user = partial(self._user, client)
         if not client.is_tls and (name := self._targets.stopped_name(client.host, client.host_port, user)):
-            return opening_http.not_running(name)
+            return self._targets.why_unserved(OpenedService(name, []), client.host_port, user())
+        if not client.is_tls and (name := self._targets.stopped_copy(client.host, user())):
+            return opening_http.copy_is_down(name)
         return opening_http.unknown_host(client.host, self._targets.urls(client.host_port, user))

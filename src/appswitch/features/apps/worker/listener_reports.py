@@ -1,4 +1,4 @@
-"""Tells an application's runner when one of its parts listens, so that the runner need not poll the switch."""
+"""Tells an application's runner when a program of its copy listens, so that the runner need not poll the switch."""
 
 from contextlib import suppress
 
@@ -20,7 +20,8 @@ class ListenerReports(WorkerExtension):
         self._run_dir = worker.settings.run_dir
 
     def attach(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
-        self._report(program)  # this shows the runner that reports arrive, and replaces any that a restart has lost
+        if app_tags.MANAGED in dict(program.identity.tags):
+            self._report(program)  # this shows the runner that reports arrive, and replaces any that a restart has lost
 
     def delay_listen(self, program: TrappedProgram, call: Call) -> bool:
         self._report(program)
@@ -28,6 +29,6 @@ class ListenerReports(WorkerExtension):
 
     def _report(self, program: TrappedProgram) -> None:
         tags = dict(program.identity.tags)
-        if app_tags.MANAGED in tags and app_tags.FILE in tags:
+        if app_tags.FILE in tags:
             with suppress(OSError):  # the runner is gone, or has unread datagrams, which have the same effect
                 notices.send_change(self._run_dir, program.identity.uid, tags[app_tags.FILE])

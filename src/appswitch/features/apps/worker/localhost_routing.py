@@ -57,16 +57,16 @@ from appswitch.features.apps.worker.waiting_clients import (
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.sockets import end_hold, sock_diag
+from appswitch.linux.sockets import end_hold, sock_diag, wrapped
 from appswitch.linux.sockets.view import view
-from appswitch.model.address import pack, unpack
+from appswitch.model.address import pack
 from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls, url_names
+from appswitch.model.apps.error_pages import HttpError
 from appswitch.model.apps.folder_routing import ClientFolder
-from appswitch.model.apps.opening_http import BadRequest, HttpError, NoHost, host_of
+from appswitch.model.apps.opening_http import BadRequest, NoHost, host_of
 from appswitch.model.apps.page_requests import closing_head, read_head
 from appswitch.model.options.exposure import PublishedSocket
-from appswitch.model.service import TCP, Service
-from appswitch.model.telemetry.flow import Flow
+from appswitch.model.service import Service
 from appswitch.peer.client_users import ClientUsers
 from appswitch.peer.handoff import poll_now
 from appswitch.peer.tcp import has_unread_data, is_reset_and_empty, loopback_pair, reset_on_close, socket_of
@@ -129,6 +129,10 @@ class OpenedPorts(WorkerExtension):
         self._forget(program.number)
 
     def on_message(self, message: Message) -> None:
+        if isinstance(message, messages.OpenIdlePort):
+            for endpoint, wrapper in zip(message.places, message.ports, strict=True):
+                with suppress(OSError):  # no descriptor is left, so its clients wait for the part
+                    self._add(NOBODY, endpoint, wrapped.unwrap(wrapper))
         self._page_reports.on_message(message)
 
     def _add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
@@ -468,12 +472,9 @@ class OpenedPorts(WorkerExtension):
             self._learn(new, speaks_first=False)
         if (full := self._hand_over(client, allowed, destination)) is None:  # delivered
             self._leave(client)
-        elif not service.targets:
-            explain = opening_http.part_is_down if destination.is_default else opening_http.not_running
-            self._refuse_routed(client, explain(service.name))
         elif not full:  # no listener is open
-            ports = (target.opening.port for target in service.targets)
-            self._refuse_routed(client, opening_http.not_listening(service.name, ports))
+            port, uid = client.host_port, self._user(client)
+            self._refuse_routed(client, self._targets.why_unserved(service, port, uid, by_focus=destination.is_default))
         elif client in self._queued or self._worker.backlog_waiters.has_room(full[0].cookie):
             self._queued[client], client.awaited = None, full[0]
             self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
@@ -530,13 +531,12 @@ class OpenedPorts(WorkerExtension):
         if client.host or client.is_http2:
             self._refuse(client, error)
         else:
-            self._worker.counters.add("exposed_refused")
+            self._count_refusal(client, error)
             reset_on_close(client.sock)
             self._close(client)
 
     def _refuse_by_folder(self, client: OpenedClient, refusal: FolderRefusal) -> None:
-        flow = Flow(unpack(client.address), None, None, unpack(client.host_address), client.host_port, TCP)
-        self._worker.flows.add(flow.refused(refusal.reason))
+        self._worker.flows.add(client.flow(None).refused(refusal.reason))
         is_lost = refusal.has_lost_data and has_unread_data(client.sock)
         if is_lost and self._log_limiter.should_log(None, client.host_port, time.monotonic()):
             log.warning(
@@ -549,10 +549,15 @@ class OpenedPorts(WorkerExtension):
     def _refuse(self, client: OpenedClient, error: HttpError) -> None:
         self._leave(client)
         self._release_end(client)
-        self._worker.counters.add("exposed_refused")
+        self._count_refusal(client, error)
         if client.is_unknown and has_unread_data(client.sock):
             self._report_unknown_user(client.host_port)
         self._refused.add(client.sock, client.encode(error))
+
+    def _count_refusal(self, client: OpenedClient, error: HttpError) -> None:
+        self._worker.counters.add("exposed_refused")
+        if error.service:
+            self._worker.flows.add(client.flow(error.service).refused())
 
     def _report_unknown_user(self, host_port: int) -> None:
         self._worker.counters.add("unknown_user_dropped")

@@ -4,11 +4,14 @@ import _socket
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from appswitch.features.apps.worker.waiting_clients import unread
+from appswitch.model.address import unpack
 from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls
+from appswitch.model.apps.error_pages import HttpError
 from appswitch.model.apps.folder_routing import ClientFolder
-from appswitch.model.apps.opening_http import HttpError
 from appswitch.model.apps.page_requests import RequestHead
-from appswitch.model.service import Service
+from appswitch.model.service import TCP, Service
+from appswitch.model.telemetry.flow import Flow
 from appswitch.peer.client_users import Endpoint
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import INGRESS
@@ -37,7 +40,6 @@ class OpenedClient:
     is_tls: bool = False
     is_http2: bool = False  # without TLS
     is_prompted: bool = False  # it has been sent `opening_http2.PROMPT`
-    wants_body: bool = True
     uid: int | None = None
     is_unknown: bool = False  # the kernel could not tell its user
     is_end_held: bool = True
@@ -58,9 +60,11 @@ class OpenedClient:
         peer, local = opening.visible_addresses(row, self.address)
         return ConnectionAddresses(INGRESS, peer, self.port, local, row.port)
 
+    def flow(self, service: str | None) -> Flow:
+        return Flow(unpack(self.address), None, service, unpack(self.host_address), self.host_port, TCP)
+
     def note_protocol(self, data: bytes) -> None:
         """Record what the client's data so far says about its protocol."""
-        self.wants_body = not data.startswith(b"HEAD ")
         self.is_tls = opening_tls.begins_hello(data)
         self.is_http2 = opening_http2.begins_connection(data)
         self.is_web = self.is_tls or opening_http.begins_request(data)
@@ -71,4 +75,4 @@ class OpenedClient:
             return opening_http2.refusal(error)
         if self.is_tls and self.host:
             return opening_tls.alert(error.status)
-        return error.encode(with_body=self.wants_body)
+        return error.encode(unread(self.sock) or b"")

@@ -4,7 +4,8 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, NamedTuple
 
 from appswitch.model.address import pack
-from appswitch.model.apps import app_tags, focus, url_names
+from appswitch.model.apps import app_tags, focus, opening_http, url_names
+from appswitch.model.apps.error_pages import HttpError
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.folder_routing import FolderRoutes
 from appswitch.model.apps.forwarding import UserPort
@@ -52,6 +53,7 @@ class OpenedTargets:
     def __init__(self, table: Table) -> None:
         self._table = table
         self._version = -1
+        self._state = FocusState()
         #: The programs of all workers by host port and name: those that opened it, and those that it is forwarded to.
         self._opened: dict[int, dict[str, list[_Target]]] = {}
         self._forwarded: dict[int, dict[str, list[_Target]]] = {}
@@ -76,7 +78,7 @@ class OpenedTargets:
     def _refresh(self) -> None:
         if (version := self._table.openings_version()) == self._version:
             return
-        state = FocusState.from_document(self._table.focus())
+        state = self._state = FocusState.from_document(self._table.focus())
         self._opened = {}
         self._forwarded = {}
         self._version = version
@@ -142,6 +144,24 @@ class OpenedTargets:
         name = self._names.name_for(host, by_name, user)
         is_forwarded = name in self._forwarded.get(host_port, {})
         return name if name in by_name and not by_name[name] and not is_forwarded else None
+
+    def stopped_copy(self, host: str, uid: int | None) -> str | None:
+        """Return the name of the user's copy that a URL's host means, if that copy is down."""
+        self._refresh()
+        return None if uid is None else self._names.stopped_name(host, self._state.applications.get(uid, ()))
+
+    def why_unserved(
+        self, service: OpenedService, host_port: int, uid: int | None, *, by_focus: bool = False
+    ) -> HttpError:
+        """Return the error for a service without a listener. Only a copy's own user learns its part and its folder."""
+        self._refresh()
+        for copy in (each for each in self._state.copies if each.uid == uid and service.name in each.names):
+            parts = [part for part in copy.part_ports if part.host_port == host_port]
+            if part := next((each for each in parts if each.name == service.name), parts[0] if parts else None):
+                return opening_http.part_does_not_answer(part, copy.folder)
+        if service.targets:
+            return opening_http.not_listening(service.name, (target.opening.port for target in service.targets))
+        return opening_http.part_is_down(service.name) if by_focus else opening_http.not_running(service.name)
 
     def named_copy(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
         """Return what a URL's host leads to, if that is one of this user's own copies."""
@@ -270,7 +290,7 @@ def _ports_of_stopped_parts(
     for copy in state.copies:
         ports = {place.host_port for place in copy.places if place.by_host}
         if copy.forwards:  # its places also have every port that was forwarded, such as a database's
-            ports &= opened.keys()
+            ports &= opened.keys() | {each.host_port for each in copy.part_ports}
         for port in ports:
             if opened.get(port, {}).keys().isdisjoint(copy.names):
                 yield from ((port, name) for name in copy.names)

@@ -35,7 +35,8 @@ from appswitch.features.apps.worker.waiting_clients import (
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6
 from appswitch.model.apps import opening_http, opening_http2, opening_tls, url_names
-from appswitch.model.apps.opening_http import BadRequest, HttpError
+from appswitch.model.apps.error_pages import HttpError
+from appswitch.model.apps.opening_http import BadRequest
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, Reach
 from appswitch.peer.handoff import ConnectionAddresses
@@ -214,7 +215,7 @@ class ProgramUrls(WorkerExtension):
                 return True
             if host == "" and (error := _long_head_error(data)):
                 self._release(client)
-                self._refused.add(client.sock, error.encode(with_body=not data.startswith(b"HEAD ")))
+                self._refused.add(client.sock, error.encode(data))
                 return True
         if host is not None or data == b"" or events & HANGUP:
             self._to_own(client)
@@ -258,7 +259,7 @@ class ProgramUrls(WorkerExtension):
         elif is_tls:
             self._refused.add(client.sock, opening_tls.alert(error.status))
         else:
-            self._refused.add(client.sock, error.encode(with_body=not data.startswith(b"HEAD ")))
+            self._refused.add(client.sock, error.encode(data))
         return True
 
     def _to_own(self, client: _Client) -> None:

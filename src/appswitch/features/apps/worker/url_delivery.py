@@ -9,7 +9,7 @@ from collections.abc import Callable, Sequence
 from appswitch.features.apps.worker.opened_targets import OpenedService, OpenedTargets
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_v4
 from appswitch.model.apps import opening, opening_http
-from appswitch.model.apps.opening_http import HttpError
+from appswitch.model.apps.error_pages import HttpError
 from appswitch.model.routing import localhost_urls
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.service import Service
@@ -86,9 +86,7 @@ class UrlDelivery:
                 return opening_http.overloaded(service.name)
             rows = [row for row in rows if row.cookie not in best]
         self._record(program, addresses, Refuse(flow.NO_LISTENER, service=service.name))
-        if not service.targets:
-            return opening_http.not_running(service.name)
-        return opening_http.not_listening(service.name, (target.opening.port for target in service.targets))
+        return self._targets.why_unserved(service, addresses.server_port, program.identity.uid)
 
     def _offer(
         self,

@@ -549,6 +549,8 @@ class Programs:
         for entry in self._registry.programs_of(index):
             self._attach_to_worker(entry, again=True)
         self.worker_fds.send_to(index, child, NOBODY)
+        for extension in self.extensions:
+            extension.on_worker_start(child)
 
     def on_stall(self, child: Child, number: int, cause: str) -> None:
         """Move a program (0 if unknown) that has stalled its worker to a dedicated worker, with its siblings."""

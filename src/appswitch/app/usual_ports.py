@@ -1,0 +1,39 @@
+"""The ports for which a start command is awaited, which are those that it had at its last start. No I/O.
+
+Some tools choose a random number themselves. So a port that has replaced another, or is in the ephemeral range, only
+stands for "one more server" until the command has had it twice in a row.
+"""
+
+from collections.abc import Collection, Sequence
+from typing import NamedTuple
+
+from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
+
+#: Seconds after a start command's start for which its ports are awaited.
+WAIT_TIME = 30.0
+
+
+class UsualPorts(NamedTuple):
+    """It is stored and sent as a list of its two fields."""
+
+    fixed: Sequence[int] = ()
+    varying: Sequence[int] = ()
+
+    @property
+    def all(self) -> set[int]:
+        return {*self.fixed, *self.varying}
+
+    def lack(self, ports: Collection[int]) -> str | None:
+        """Describe what a command that listens on these ports must still do, or return None."""
+        if missing := sorted(set(self.fixed).difference(ports)):
+            return f"to listen on port{'s' if missing[1:] else ''} {', '.join(map(str, missing))}, as it did before"
+        count = len(self.all)
+        if len(ports) >= count:
+            return None
+        return f"to listen on {count} ports, as it did before" if count > 1 else "to listen"
+
+    def after(self, ports: Collection[int]) -> UsualPorts:
+        """Return what the next start awaits, if this one has these ports."""
+        new, has_lost_one = set(ports) - self.all, not self.all.issubset(ports)
+        varying = {port for port in new if has_lost_one or port >= FIRST_EPHEMERAL_PORT}
+        return UsualPorts(sorted(set(ports) - varying), sorted(varying))
