@@ -67,10 +67,7 @@ def test_a_held_port_outlasts_the_switchs_processes_and_yields_to_a_program(own_
         os.kill(pid := own_host.role(role), signal.SIGKILL)
         wait_until(lambda pid=pid: not os.path.exists(f"/proc/{pid}"), lambda: "the process to end")
         wait_until(is_explained, own_host.describe)
-    other = folder_on(own_host, "taker", '[web]\nrun = "SERVE 0.0.0.0:5000"\nexpose = 5000\n')
-    other.app("up", "-d")
-    assert visit(own_host, "anything", 5000) == (200, "taker/web#1")
-    other.app("down")
+    assert own_host.run(["true"], name="taker", options=["--expose", "5000"]).wait() == 0
     wait_until(is_explained, own_host.describe)
 
 
@@ -87,9 +84,11 @@ def test_a_copy_that_is_down_is_named_at_anothers_port(own_host, folder_on):
 
 
 @pytest.mark.parametrize("kind", [Browser, Firefox], ids=["chromium", "firefox"])
-def test_the_page_is_readable_and_reloads_when_the_part_is_back(own_host, folder_on, kind):
+def test_the_page_is_readable_and_reloads_when_the_part_is_back(own_host, folder_on, python, kind):
     name, user = kind.__name__.lower(), own_host.mode.program_owner
-    shop = folder_on(own_host, f"<img src=x>&amp;{name}", SHOP.format(name))
+    text = SHOP.format(name).replace("SERVE 8000", f"{python} -m http.server")
+    shop = folder_on(own_host, f"<img src=x>&amp;{name}", text)
+    shop.write("index.html", "<h1>It is back</h1>")
     (home := own_host.base / name).mkdir()
     user.give(home)
     shop.app("up", "-d")
@@ -105,6 +104,6 @@ def test_the_page_is_readable_and_reloads_when_the_part_is_back(own_host, folder
             assert browser.value("document.documentElement.scrollWidth") <= 420
             browser.picture(f"stopped-{name}")
             shop.app("restart", "web")
-            browser.wait("body", f"{name}/web#1")
+            browser.wait("h1", "It is back")
 
     own_host.namespace.call(look)

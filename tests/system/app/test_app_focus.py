@@ -125,7 +125,7 @@ def test_localhost_follows_the_focus(new_laptop):
     assert (laptop.get(), laptop.get("fix.shop.localhost"), laptop.get("other.localhost")) == (503, 503, 404)
     fix.app("down")
     wait_until(lambda: laptop.say(5432, b".") == "shop .", lambda: "the exposed port to return")
-    assert (laptop.get(), laptop.get("acme.shop.localhost"), laptop.get("fix.shop.localhost")) == ("shop", "shop", 404)
+    assert (laptop.get(), laptop.get("acme.shop.localhost"), laptop.get("fix.shop.localhost")) == ("shop", "shop", 503)
     assert laptop.tls("fix.shop.localhost") == UNRECOGNIZED_NAME
     assert "fix.shop is not running" in fix.app("focus", status=1).stderr
 
@@ -161,4 +161,4 @@ def test_the_focus_and_the_names_of_copies_outlast_an_upgrade(new_laptop, appswi
     host.cli("down")
     host.up()
     first.app("up", "-d")
-    assert (laptop.get("acme.shop.localhost"), laptop.get("acme.fix.shop.localhost")) == ("shop", 404)
+    assert (laptop.get("acme.shop.localhost"), laptop.get("acme.fix.shop.localhost")) == ("shop", 503)

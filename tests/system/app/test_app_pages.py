@@ -85,7 +85,7 @@ def test_a_pages_requests_go_to_its_copy(new_laptop):
     assert ask(laptop) == ask(laptop, origin("other")) == ask(laptop, NAVIGATE, "Sec-Fetch-Site: none") == "shop"
     assert ask(laptop, NAVIGATE, CROSS_SITE, "Referer: https://example.com/") == "shop"
     for refusal in (ask(laptop, CROSS_SITE), ask(laptop, CROSS_SITE, NAVIGATE), ask(laptop, "Origin: null")):
-        assert (refusal[:3], "`appswitch app browse`" in refusal) == ("409", True)
+        assert (refusal[:3], "<code>appswitch app browse</code>" in refusal) == ("409", True)
     assert ask(laptop, page, host="shop.localhost") == "shop"
     assert notices(fix) == []
 
@@ -183,7 +183,7 @@ def test_heads_and_http2_are_awaited_only_where_they_matter(new_laptop):
     fix.app("down")
     wait_until(lambda: "not running" in ask(laptop, origin("fix-shop")), lambda: "the end of the copy")
     refusal, plain = call(laptop, grpc, "fix-shop.localhost", "localhost")
-    assert (refusal.split()[0], "AppSwitch: No program is open" in refusal, plain) == ("UNAVAILABLE", True, "shop")
+    assert (refusal.split()[0], "fix.shop is not running" in refusal, plain) == ("UNAVAILABLE", True, "shop")
     assert_is_last(START + f"{CROSS_SITE}\r\n".encode())
 
 

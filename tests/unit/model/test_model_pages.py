@@ -262,4 +262,4 @@ def test_stopped_copies_are_forgotten_first(monkeypatch):
 
 @pytest.mark.parametrize("host", ["localhost", "readme.localhost", "local.example.com"])
 def test_the_404_page_names_the_browser_window(host):
-    assert b"`appswitch app browse`" in opening_http.unknown_host(host, []).encode()
+    assert b"<code>appswitch app browse</code>" in opening_http.unknown_host(host, []).encode()

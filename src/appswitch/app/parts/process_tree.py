@@ -33,7 +33,7 @@ class ProcessTree:
 
     def __init__(self, root_pid: int, *, is_child: bool) -> None:
         self.root_pid = root_pid
-        self._is_child = is_child  # that process is a child of this one, leads a session, and has not been reaped
+        self._is_child = is_child  # that process is a child of this one, leads a group, and has not been reaped
         #: The kernel reuses the inode number of a freed namespace immediately, so a descriptor keeps it alive.
         self.namespace, self._namespace_fd = 0, -1
         #: These sets hold values of `ProcessInfo.key`, which unlike pids are never reused.
@@ -90,7 +90,7 @@ class ProcessTree:
     def members(self, processes: list[ProcessInfo]) -> list[ProcessInfo]:
         """Return the program's processes among `processes`, a result of `program_processes.scan`."""
         if self._is_child:
-            self._known_keys |= {process.key for process in processes if _session_id(process.pid) == self.root_pid}
+            self._known_keys |= {process.key for process in processes if self.root_pid in _leaders(process.pid)}
         members = program_processes.select(processes, [self.namespace], self._known_keys)
         if self._is_child and all(process.pid != self.root_pid for process in members):
             members += filter(None, [program_processes.find(self.root_pid)])  # it has no namespace of its own yet
@@ -142,8 +142,9 @@ def _is_shell(pid: int) -> bool:
         return False
 
 
-def _session_id(pid: int) -> int:
+def _leaders(pid: int) -> tuple[int, ...]:
+    """Return the IDs of a process's session and group. A start command with a terminal leads only a group."""
     try:
-        return os.getsid(pid)
+        return os.getsid(pid), os.getpgid(pid)
     except OSError:
-        return 0
+        return ()

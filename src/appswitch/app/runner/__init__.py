@@ -10,6 +10,9 @@ output into lines for the log, and `warnings.py` finds what the user should be t
 `daemons.py` finds what it has left behind, and `exits.py` decides whether it has failed, and when it restarts.
 `stopper.py` drains and stops each part after those that need it.
 
+`inputs.py` gives each process its input. A start command's is the terminal of `console.py`, whose Ctrl-C and Ctrl-Z
+`job_control.py` follows. `full_screen.py` logs what is drawn there.
+
 `copy_docker.py` gives the copy its own Docker. It holds the socket (`docker_socket.py`), follows the engine
 (`docker_engine_watch.py`, `docker_covers.py`), and starts the proxy when that is needed (`docker_proxy.py`).
 `docker_clients.py` admits the clients, and `docker_gateways.py` opens the ports at which containers call the parts.

@@ -630,7 +630,7 @@ class Runner:
 
     def _report_for_docker(self, key: str, text: str) -> None:
         """Log a message about the containers for the part that has caused it, or else for the first part."""
-        for chosen in [key] if key in self._instances else list(self._instances)[:1]:
+        for chosen in [key] if key in self._instances else list(self._instances or self.plan.parts)[:1]:
             self._report(chosen, "docker", text)
 
     def _on_notice(self, pid: int, text: str) -> None:
