@@ -5,10 +5,10 @@ import signal
 from contextlib import closing, suppress
 
 import pytest
-from system.api.firefox import Firefox
 
 from support.program import wait_until
 from system.api.browser import Browser
+from system.api.firefox import Firefox
 from system.app.fixtures import folder_on, own_host
 from system.app.folders import browse
 from system.app.test_app_servers import is_free

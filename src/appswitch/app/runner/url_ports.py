@@ -84,9 +84,7 @@ class UrlPorts:
         problems = {}
         for port in (each for each in ports if each not in opened):
             if sum(opened.values()) >= MAX_OPENINGS:
-                problems[port] = (
-                    f"a part has at most {MAX_OPENINGS} URLs: use `appswitch app browse` instead"
-                )
+                problems[port] = f"a part has at most {MAX_OPENINGS} URLs: use `appswitch app browse` instead"
             elif problem := self._open(program, port, key):
                 problems[port] = problem
             opened[port] = port not in problems

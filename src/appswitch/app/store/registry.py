@@ -13,6 +13,7 @@ from appswitch.app.store.checkouts import Fate, KnownCheckout
 from appswitch.app.store.identity import Site
 from appswitch.app.store.records import CopyRecord, Origin
 from appswitch.control.errors import SwitchError
+from appswitch.features.docker.seeding import ledger
 from appswitch.linux import folder_id
 from appswitch.linux.folder_id import FolderId
 
@@ -143,6 +144,7 @@ class CopyRegistry:
 
     def remove(self, record: CopyRecord) -> None:
         with suppress(OSError):  # the next `prune` finds it again
+            Path(ledger.path_of(str(record.path))).unlink(missing_ok=True)
             record.path.unlink()
         del self._records[record.path]
 
