@@ -112,15 +112,18 @@ def test_ctrl_c_is_no_failure(shop, terminal):
 
 
 @pytest.mark.extended
-def test_the_commands_exit_hangs_up_on_nothing(shop, terminal):
+def test_a_server_outlives_its_command_until_ctrl_c(shop, terminal):
     user = terminal()
-    script = """
-        sh -c 'touch begun; until grep -q ") Z" /proc/$0/stat; do :; done; echo outlived' $$ &
-        until [ -e begun ]; do :; done
-    """
-    shop.write("start.sh", script)
-    user.start(shop, "up", "--", "sh", "start.sh")
-    user.expect(b"outlived")
+    shop.write("start.sh", "SERVE 3000 &\nuntil ASK 3000 | grep -q main; do :; done\n")
+    up = user.start(shop, "up", "--", "sh", "start.sh")
+    user.expect(b" is up")
+    pid = shop.ps()["main"]["pid"]
+    wait_until(lambda: state_of(pid) == "Z", lambda: "the command's exit")
+    assert shop.ask("3000") == [f"{shop.path.name}/main#1"]
+    user.type(CTRL_C)
+    user.expect(b"main * stopped")
+    assert (up.wait(), user.is_restored) == (0, True)
+    shop.wait_nothing_left()
 
 
 def test_attach_redraws_a_full_screen_and_detaches(shop, terminal, command):
