@@ -271,10 +271,11 @@ POSTGRES = f"""
 services:
   db:
     image: {BOX}
+    container_name: db
     user: www
     command: sh /start.sh
     stop_signal: SIGINT
-    environment: {{INITDB_OPTIONS: --data-checksums --waldir /log/wal}}
+    environment: {{INITDB_OPTIONS: --data-checksums --wal-segsize 1 --waldir /log/wal}}
     ports: ["5432:5432"]
     volumes: ["/usr:/usr:ro", "./start.sh:/start.sh:ro", "data:/tmp", "log:/log"]
 volumes: {{data: {{}}, log: {{}}}}
@@ -286,19 +287,21 @@ def test_postgresql_under_write_load_gives_a_consistent_database(desk):
     needs.need("psql")
     script = (SOURCES / "full_stack/start_db.sh").read_text().replace("--no-sync", "--no-sync $INITDB_OPTIONS")
     main = desk.project(WITH_COMPOSE | {"docker-compose.yml": POSTGRES, "start.sh": script})
-    main.sh("docker-compose run --rm -T -u root db chown www /log")
+    main.sh("docker-compose run --rm -T -u root db sh -c 'touch /log/1; chown www /log'")
     main.up()
     database = "-h 127.0.0.1 -U app postgres"
     main.inside(f"until_ok psql -c '' {database}; pgbench -i -s 2 {database}")
     count = f"psql -Atc 'select count(*) from pgbench_history' {database}"
-    # Checkpoints move the start of recovery, so the two volumes fit only if they are of the same moment.
-    main.write({"checkpoint.sql": "checkpoint"})
+    # Each checkpoint discards the older log, so the two volumes fit only if they are of the same moment.
+    main.write({"checkpoint.sql": "select pg_switch_wal();\ncheckpoint;\n"})
     in_background(main, f"pgbench -n -c 4 -T 600 -b tpcb-like@20 -f checkpoint.sql@1 {database}")
     desk.machine.until(f"test $({count}) -gt 100")
     committed = int(main.sh(count))
 
     fix = main.worktree()
-    fix.up("--data-from shop")
+    with held_copying(desk, fix, "appswitch app up -d --data-from shop"):  # between the two volumes
+        desk.machine.until(f"test $(grep -c 'copied .* MB of' {fix.path}/output) -ge 2")
+    assert result(fix)[0] == 0
     sums = " union ".join(
         f"select sum({column}) from pgbench_{table}"
         for table, column in (("accounts", "abalance"), ("tellers", "tbalance"), ("branches", "bbalance"))
