@@ -387,7 +387,7 @@ difference-reference: venv
 pictures: dev
 	@tools/debian-packages.sh chromium chromium-driver curl git iproute2 nodejs npm postgresql >/dev/null
 	@PICTURES=docs/images $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py tests/system/app/test_app_example.py \
-	  tests/external/programs/test_readme_picture.py
+	  tests/external/programs/test_readme_picture.py "tests/system/api/test_ui_parts.py::test_refusals_lead_to_the_parts_that_are_down[Browser]"
 
 # CPython's own network tests, natively and under the switch; writes a section of docs/results/compatibility.md.
 suites: dev

@@ -12,6 +12,7 @@ import threading
 import time
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import batched
 from typing import Any, NamedTuple
 
@@ -27,6 +28,7 @@ from appswitch.app.store.state import RunStatus
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.model.apps.app_tags import COMMAND_PART
 
 Row = dict[str, Any]
 
@@ -97,7 +99,7 @@ class CopyStates:
             return connection.run_dir
 
     def _describe(self, locator: Locator, run: Run, observed: Observation) -> Row:
-        rows = listing.rows(run.status, observed, has_runner=run.state.has_runner())
+        rows = listing.rows(run.status, self._with_commands(run, observed), has_runner=run.state.has_runner())
         rows += listing.container_rows(run.state, run.status, observed)
         if observed.cluster:
             rows = self._with_other_hosts(locator, run, observed, rows)
@@ -106,6 +108,13 @@ class CopyStates:
         if any(not row["ports"] and row["state"] not in (status.READY, status.RUNNING, status.DONE) for row in rows):
             ports = self._slow_readings.get(("ports", run.digest), run.status, lambda: _declared_ports(locator, run))
         return {"name": run.name, "rows": rows, "ports": ports}
+
+    def _with_commands(self, run: Run, observed: Observation) -> Observation:
+        """Ask about one copy if a command of `app run` listens in it. Only that answer has the command's words."""
+        if not any(each.label == f"{run.name}/{COMMAND_PART}" and not each.host for each in observed.listeners):
+            return observed
+        observe = partial(listing.observe, run.run_dir, run.status)
+        return self._slow_readings.get(("commands", run.digest), observed, observe) or observed
 
     def _with_other_hosts(self, locator: Locator, run: Run, observed: Observation, rows: list[Row]) -> list[Row]:
         if found := self._slow_readings.get(("hosts", run.digest), observed, lambda: hosts.find_parts(locator, run)):
@@ -116,12 +125,12 @@ class CopyStates:
 
 
 def _is_shown(run: Run) -> bool:
-    if has_ended_by_failure(run.status):
+    if _has_ended_by_failure(run.status):
         return time.time() - run.state.saved_at() < FAILED_COPY_TIME
     return not run.status.ended and run.status.is_of_this_boot
 
 
-def has_ended_by_failure(run: RunStatus) -> bool:
+def _has_ended_by_failure(run: RunStatus) -> bool:
     """Return whether a copy has ended because its parts have failed, rather than because somebody has stopped it."""
     states = {row.state for row in run.parts}
     return run.ended and run.is_of_this_boot and status.FAILED in states and status.STOPPED not in states

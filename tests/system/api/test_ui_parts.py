@@ -17,11 +17,11 @@ from support.program import wait_until
 from support.sshd import SshServer
 from system.api.browser import Browser
 from system.api.firefox import Firefox
-from system.app.fixtures import folder_on, own_host, roots_host
+from system.app.fixtures import folder_on, roots_host
 from system.app.folders import browse
 from system.hosts.conftest import hosts
 
-__all__ = ["folder_on", "hosts", "own_host", "roots_host"]
+__all__ = ["folder_on", "hosts", "roots_host"]
 
 pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
@@ -41,12 +41,20 @@ SHOP = """
     ready = "start"
 """
 GOOD = {"ready", "running", "done"}
-MILD = {"stopped", "exited", "orphaned"}
+WORKING, MILD = {*GOOD, "orphaned"}, {"stopped", "exited"}
 BOXES = """Object.fromEntries([...document.querySelectorAll(".box")].map((box) => [
     box.dataset.key.replace("node ", ""),
     [box.getAttribute("aria-label").split(" · ").at(-1)]
         .concat(["red", "amber", "absent"].filter((name) => box.classList.contains(name))),
 ]))"""
+
+
+@pytest.fixture
+def own_host(hosts):
+    """An ordinary user's switch. Each test has its own, because the map would show the flows of earlier ones."""
+    [host] = hosts(1, mode=modes.MODES[1])
+    host.up("--workers", "1")
+    return host
 
 
 @contextmanager
@@ -95,10 +103,14 @@ def expected_boxes(rows):
         )
         boxes[label] = [", ".join(words)]
         if states.keys() - GOOD:
-            boxes[label].append("amber" if states.keys() & GOOD or states.keys() <= MILD else "red")
+            boxes[label].append("amber" if states.keys() & WORKING or states.keys() <= MILD else "red")
         if not any(row["pid"] for row in same):
             boxes[label].append("absent")
     return boxes
+
+
+def await_box(browser, label, *wanted):
+    wait_until(lambda: browser.value(BOXES).get(label) == list(wanted), lambda: f"{wanted}: {browser.value(BOXES)}")
 
 
 def await_same_as_ps(browser, folder, *options):
@@ -195,7 +207,7 @@ def test_the_map_follows_app_ps_in_a_cluster_through_ssh(hosts, folder_on, pytes
             if count > 3:
                 lab.split([a], [b])
                 browser.wait("[data-key='Problems of the switch']", "hosts that do not answer: b")
-                wait_until(lambda: browser.value(BOXES)["shop/db"] == ["missing", "red", "absent"], str, PATIENCE)
+                await_box(browser, "shop/db", "missing", "red", "absent")
                 lab.heal()
 
     try:
@@ -236,8 +248,7 @@ def test_a_refused_flow_names_the_part_that_had_the_port_last(own_host, folder_o
 @pytest.mark.parametrize("kind", [Browser, Firefox])
 def test_refusals_lead_to_the_parts_that_are_down(own_host, folder_on, kind):
     broken = '    [mail]\n    run = "echo no config; exit 3"\n    ready = 2525\n'
-    name = "store" if kind is Browser else "market"  # the switch still has the flows of earlier tests
-    folder = folder_on(own_host, name, SHOP + broken)
+    folder = folder_on(own_host, "shop", SHOP + broken)
     folder.app("up", "-d", "db", "api", "web")
     folder.app("down", "api")
     os.killpg(os.getpgid(folder.ps()["db"]["pid"]), signal.SIGKILL)
@@ -247,25 +258,23 @@ def test_refusals_lead_to_the_parts_that_are_down(own_host, folder_on, kind):
     assert folder.ask("2525") == ["ConnectionRefusedError"]
 
     def work(browser):
-        browser.click("#search")
-        browser.press(name)
-        await_refusals(browser, f"{name}/web → {name}/db", f"{name}/web → {name}/api", f"{name}/app-run → {name}/mail")
+        await_refusals(browser, "shop/web → shop/db", "shop/web → shop/api", "shop/app-run → shop/mail")
         boxes = browser.value(BOXES)
-        assert boxes[f"{name}/db"] == boxes[f"{name}/mail"] == ["failed", "red", "absent"]
-        assert boxes[f"{name}/api"] == ["stopped", "amber", "absent"]
-        assert name not in boxes
-        assert "killed by SIGKILL" in browser.wait("[data-key='Not up'] .row", f"{name}/db")
+        assert boxes["shop/db"] == boxes["shop/mail"] == ["failed", "red", "absent"]
+        assert boxes["shop/api"] == ["stopped", "amber", "absent"]
+        assert "shop" not in boxes
+        assert "killed by SIGKILL" in browser.wait("[data-key='Not up'] .row", "shop/db")
         if kind is Browser:
             browser.picture("map-down")
 
-        browser.click(f'.box[data-key="node {name}/mail"]')
+        browser.click('.box[data-key="node shop/mail"]')
         browser.wait("[data-key='Recent flows']", ":2525")
         assert "2525" in run_offered_command(browser, folder, "flows --to")
         assert "no config" in run_offered_command(browser, folder, "app logs")
-        browser.click(f'.box[data-key="node {name}/db"]')
+        browser.click('.box[data-key="node shop/db"]')
         browser.wait("aside h2", "db")
         run_offered_command(browser, folder, "app up")
-        wait_until(lambda: browser.value(BOXES)[f"{name}/db"] == ["ready"], lambda: str(browser.value(BOXES)))
+        await_box(browser, "shop/db", "ready")
 
     on_the_map(kind, own_host, work)
 
@@ -280,9 +289,23 @@ def test_a_copy_whose_only_part_has_crashed_stays(own_host, folder_on):
     folder.wait_nothing_left()
 
     def work(browser):
-        wait_until(lambda: browser.value(BOXES)[f"notes/{part}"] == ["failed", "red", "absent"], str)
+        await_box(browser, f"notes/{part}", "failed", "red", "absent")
         folder.app("up", "-d")
-        wait_until(lambda: browser.value(BOXES)[f"notes/{part}"] == ["ready"], lambda: str(browser.value(BOXES)))
+        await_box(browser, f"notes/{part}", "ready")
+
+    on_the_map(Browser, own_host, work)
+
+
+@pytest.mark.extended
+def test_a_part_that_outlives_its_server_is_marked(own_host, folder_on):
+    """A file watcher does that, so `app ps` still calls the part ready."""
+    folder = folder_on(own_host, "shop", '[web]\nrun = "SERVE 3000 & echo $! >pid; exec sleep 1000"\nready = 3000')
+    folder.app("up", "-d")
+    os.kill(int((folder.path / "pid").read_text()), signal.SIGKILL)
+    wait_until(lambda: folder.ask("3000") == ["ConnectionRefusedError"], lambda: "a refusal")
+
+    def work(browser):
+        browser.wait(".box.amber title", "shop/web · ready, not listening")
 
     on_the_map(Browser, own_host, work)
 
@@ -300,7 +323,7 @@ def test_a_refusal_of_another_hosts_client_leads_to_the_part(hosts, folder_on):
     def work(browser):
         browser.wait(".box", "shop/db")
         shop.app("down", "db")
-        wait_until(lambda: browser.value(BOXES)["shop/db"] == ["no instance", "amber", "absent"], str)
+        await_box(browser, "shop/db", "no instance", "amber", "absent")
         assert blog.ask("3000>shop:5432") == ["ConnectionRefusedError"]
         await_refusals(browser, "blog/web → shop/db")
 

@@ -16,6 +16,7 @@ from support.needs import need
 from support.program import wait_until
 from system.api.browser import Browser
 from system.app.debugger import Debugger
+from system.app.folders import browse
 from system.app.laptop import (
     CHECKOUT,
     USER,
@@ -139,6 +140,8 @@ def test_two_worktrees_of_the_example(
         def shows_only_recent_requests() -> bool:
             for tab in tabs:
                 tab.page.value("fetch('/api/notes').then((answer) => answer.ok)")
+            for name in ("notes", "fix-notes"):  # the tabs may keep their connections, which then get no arrow
+                browse(laptop, name, 5173, USER.uid)
             return len(map_tab.page.texts(".arrow")) == 6 and not page.texts(".arrow.refused, .box.address")
 
         if "PICTURES" in os.environ:
