@@ -280,6 +280,25 @@ def test_refusals_lead_to_the_parts_that_are_down(own_host, folder_on, kind):
 
 
 @pytest.mark.extended
+def test_a_visit_to_a_stopped_part_and_a_server_of_app_run(own_host, folder_on):
+    folder = folder_on(own_host, "shop", SHOP)
+    folder.app("up", "-d", "web", "jobs")
+    folder.app("down", "web")
+    folder.start("run", "--", *folder.serving(6006))
+    own_host.wait_service("shop", 6006)
+
+    def work(browser):
+        assert "shop/app-run" in {row["name"] for row in await_same_as_ps(browser, folder)}
+        browser.click('.box[data-key="node shop/app-run"]')
+        [row] = (row for row in listed(folder) if row["name"] == "shop/app-run")
+        browser.wait("[data-key=State]", row["detail"])
+        assert browse(own_host, "shop", 3000, ORDINARY.uid)[0] == 503
+        await_refusals(browser, "127.0.0.1 → shop/web")
+
+    on_the_map(Browser, own_host, work)
+
+
+@pytest.mark.extended
 def test_a_copy_whose_only_part_has_crashed_stays(own_host, folder_on):
     folder = folder_on(own_host, "notes")
     folder.app("up", "-d", "--", *folder.serving(4000))
