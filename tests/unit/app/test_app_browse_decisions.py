@@ -143,6 +143,8 @@ def test_the_default_url_is_that_of_the_front_end(rows, url):
     [
         ([row("main", [], state="running")], True),
         ([row("main", [3001], [3001], state="starting")], True),
+        ([row("main", [3001], [3001], state="running")], True),
+        ([row("main", [5173], [5173], state="running")], False),
         ([row("api", [8000], [8000]), row("web", [], state="waiting")], True),
         ([row("api", [8000], [8000]), row("worker", [], state="starting")], False),
         ([row("web.1", [8000], [8000]), row("web.2", [], state="restarting")], False),

@@ -38,6 +38,9 @@ def expects_page(name: str, rows: Sequence[Mapping[str, Any]]) -> bool:
     """Return whether the copy may yet serve its first page, or a likelier one than it has."""
     if not pages(name, rows):
         return may_start_server(rows)
+    if any(row["part"] == start_command.PART and row["state"] == status.RUNNING for row in rows):
+        # It lacks one of its usual ports, which may be that of a front end that builds slowly.
+        return not any(port in _FRONT_END_PORTS for row in rows for port in row["ports"])
     fronts = [row for row in rows if row["part"].partition(".")[0] in (*_FRONT_END_PARTS, start_command.PART)]
     is_served = any(row["state"] not in _STARTING and row["ports"] for row in fronts)
     return not is_served and any(row["state"] in _STARTING for row in fronts)
