@@ -61,6 +61,11 @@ def fixed_ports(listeners: Iterable[ObservedListener], printed: Container[int] =
     }
 
 
+def without_databases(ports: set[int]) -> set[int]:
+    """Return those of a start command's ports that may be the application's, rather than of something that it needs."""
+    return ports - _DATABASE_PORTS - _MAIL_PORTS
+
+
 def may_serve_pages(port: int) -> bool:
     """Return whether a port of which nothing else is known may be meant for a browser."""
     return port < FIRST_EPHEMERAL_PORT and port not in _DATABASE_PORTS | _OTHER_PORTS

@@ -63,9 +63,9 @@ def fifo(folder, name):
 def test_up_waits_for_a_server_and_later_for_all_that_it_had(own_host, folder_on):
     shop = folder_on(own_host, "late")
     first, second = fifo(shop, "first"), fifo(shop, "second")
-    command = f"read _ <first; {line(shop, 3000)} & read _ <second; exec {line(shop, 5173)}"
+    command = f"{line(shop, 5432)} & read _ <first; {line(shop, 3000)} & read _ <second; exec {line(shop, 5173)}"
     starting = shop.start("up", "-d", "--", command)
-    wait_until(lambda: "still waiting for it to listen" in starting.errors(), starting.errors)
+    wait_until(lambda: "still waiting for it to listen on more than a database" in starting.errors(), starting.errors)
     first.write_text("\n")
     assert (starting.wait(), starting.output().split()) == (0, ["http://late.localhost:3000"])
     second.write_text("\n")

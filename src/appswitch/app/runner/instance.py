@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from appswitch.app import status
+from appswitch.app import servers, status
 from appswitch.app.parts.readiness import ObservedProgram
 from appswitch.app.plan import Part
 from appswitch.app.runner.daemons import DaemonWatch
@@ -103,7 +103,7 @@ class PartInstance:
     def note_ports(self, ports: set[int], age: float) -> None:
         """Note the fixed ports of a start command that was started `age` seconds ago, for its next start."""
         usual = self.usual_ports
-        is_early = age <= WAIT_TIME or self.early_ports.isdisjoint(ports)
+        is_early = age <= WAIT_TIME or self.early_ports.isdisjoint(servers.without_databases(ports))
         self.early_ports |= ports if is_early else ports & usual.all
         if ports and self.state != status.STARTING:
             self.next_ports = usual.after(ports & self.early_ports)

@@ -349,8 +349,8 @@ class Runner:
         if instance.usual_ports.all:
             return instance.usual_ports.lack(instance.fixed_ports)
         has_settled = age >= WAIT_TIME or self._has_settled(instance, child)
-        if not instance.fixed_ports and not any(instance.opened.values()):
-            return "to listen"
+        if not servers.without_databases(instance.fixed_ports) and not any(instance.opened.values()):
+            return "to listen on more than a database's port" if instance.fixed_ports else "to listen"
         return None if has_settled else "to finish starting"
 
     def _set_ready(self, instance: PartInstance, program: ObservedProgram, listeners: list[ObservedListener]) -> None:
