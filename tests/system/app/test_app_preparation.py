@@ -37,7 +37,7 @@ def checkouts(own_host, folder_on):
 def test_a_new_worktree_gets_its_files_and_its_setup_once(checkouts):
     main, fix = checkouts("shop", {"app.toml": WORKER, ".gitignore": ".env\n*.key\nruns\n"})
     main.write(".worktreeinclude", "\ufeff.env\r\n*.key\r\nnotes\r\n")
-    for name, text in {".env": f"DATA={main.path}/db\n", "a.key": "main", "b.key": "main", "notes": ""}.items():
+    for name, text in {".env": f"DATA={main.path}/db\n", "a.key": str(main.path), "b.key": "main", "notes": ""}.items():
         main.write(name, text)
     fix.write("b.key", "own")
     setup = 'echo "$APPSWITCH_APP" >>runs; test -e fixed; ip link show as0 >/dev/null; echo GREETING=hello >>.env'
@@ -47,7 +47,7 @@ def test_a_new_worktree_gets_its_files_and_its_setup_once(checkouts):
 
     errors = fix.app("up", "-d", status=1).stderr
     assert f"copied from {main.path}: .env, a.key" in errors
-    assert f"warning: .env names {main.path}" in errors
+    assert f"warning: .env, a.key name {main.path}" in errors
     assert "the setup command has failed with exit code 1, so no part was started" in errors
     assert [(fix.path / name).exists() for name in ("notes", "greeting")] == [False, False]
     assert (fix.path / "b.key").read_text() == "own"

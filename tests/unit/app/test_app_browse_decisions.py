@@ -267,3 +267,9 @@ def test_a_request_is_recognized_however_it_is_split():
         assert requests.is_request(line)
     for other in (b"\x16\x03\x01", b"SSH-2.0-x\r\n", b"PING", b"GET /key\r\n", b"A\x85", b"PRI * HTTP/2.0\r\n"):
         assert requests.is_request(other) is False
+
+
+def test_a_container_is_not_awaited_after_a_parts_failure():
+    rows = [{"part": "main", "state": "exited"}, {"part": "docker:db", "state": "running"}]
+    assert urls.may_start_server(rows)
+    assert not urls.may_start_server([rows[0] | {"state": "failed"}, rows[1]])

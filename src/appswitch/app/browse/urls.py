@@ -46,9 +46,15 @@ def expects_page(name: str, rows: Sequence[Mapping[str, Any]]) -> bool:
     return not is_served and any(row["state"] in _STARTING for row in fronts)
 
 
-def may_start_server(rows: Iterable[Mapping[str, Any]]) -> bool:
-    """Return whether any of a copy's parts runs, or is about to."""
+def may_start_server(rows: Sequence[Mapping[str, Any]]) -> bool:
+    """Return whether any of a copy's parts runs, or is about to. A container may have outlived a part's failure."""
+    has_failure = bool(failed_parts(rows))
+    rows = [row for row in rows if not (has_failure and row["part"].startswith("docker:"))]
     return any(row["state"] in (*_STARTING, status.READY, status.RUNNING) for row in rows)
+
+
+def failed_parts(rows: Iterable[Mapping[str, Any]]) -> list[str]:
+    return [row["part"] for row in rows if row["state"] == status.FAILED]
 
 
 def needs_page(text: str) -> bool:

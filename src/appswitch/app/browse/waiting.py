@@ -35,6 +35,8 @@ def for_pages(name: str, read_rows: ReadRows) -> list[str]:
     if pages := urls.pages(name, rows):
         return pages
     problem = "serves a page now" if is_in_time else f"has served a page within {TIMEOUT:g}s"
+    if failed := urls.failed_parts(rows):
+        problem += f", and {failed[0]} has failed"
     raise SwitchError(f"no part of {name} {problem}: see `appswitch app ps` and `app logs`, or give a whole URL")
 
 

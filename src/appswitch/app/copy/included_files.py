@@ -16,6 +16,8 @@ from appswitch.control.errors import SwitchError
 
 FILE_NAME = ".worktreeinclude"
 _ENV_FILE = re.compile(r"\.env(\..*|rc)?|.*\.env")
+#: Besides env files, this many files are searched for the main folder's path, and this many bytes of each.
+_MAX_SEARCHED_FILES, _MAX_SEARCHED_SIZE = 200, 1 << 20
 
 
 def listed(main_folder: Path) -> list[str]:
@@ -53,12 +55,14 @@ def copy(main_folder: Path, worktree: Path, paths: Sequence[str]) -> list[str]:
 
 
 def naming_folder(worktree: Path, paths: Sequence[str], folder: Path) -> list[str]:
-    """Return those of a worktree's env files that have the path of `folder`."""
+    """Return those of a worktree's files that have the path of `folder`. Settings tend to be near the top."""
     pattern = re.compile(re.escape(os.fsencode(folder)) + rb"(?![\w.-])")
     found = []
-    for path in (each for each in paths if _ENV_FILE.fullmatch(os.path.basename(each))):
-        with suppress(OSError):
-            if not (file := worktree / path).is_symlink() and pattern.search(file.read_bytes()):
+    env_files = [path for path in paths if _ENV_FILE.fullmatch(os.path.basename(path))]
+    for path in dict.fromkeys([*env_files, *sorted(paths, key=lambda path: path.count("/"))[:_MAX_SEARCHED_FILES]]):
+        with suppress(OSError), open(os.open(worktree / path, os.O_RDONLY | os.O_NOFOLLOW), "rb") as file:
+            text = file.read(_MAX_SEARCHED_SIZE)
+            if b"\0" not in text and pattern.search(text):
                 found.append(path)
     return found
 

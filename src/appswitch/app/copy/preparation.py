@@ -45,8 +45,9 @@ def copy_files(copy: Copy) -> None:
     worktree = releases.real(checkout.root)
     if copied := included_files.copy(main_folder, worktree, included_files.listed(main_folder)):
         print_stderr(f"copied from {main_folder}: {_summary(copied)}")
-    for path in included_files.naming_folder(worktree, copied, main_folder):
-        warn(f"{path} names {main_folder}, so this copy may use the main folder's files: edit it")
+    if naming := included_files.naming_folder(worktree, copied, main_folder):
+        subject = f"{_summary(naming)} {'name' if naming[1:] else 'names'} {main_folder}"
+        warn(f"{subject}, so this copy may use the main folder's files: make those paths relative")
 
 
 def remember(copy: Copy) -> None:
