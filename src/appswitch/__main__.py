@@ -35,6 +35,12 @@ def main() -> int:
         except OSError:
             pass
 
+    if sys.argv[1:2] == ["app"]:
+        from appswitch.launch import delegation
+
+        if delegation.suits(sys.argv[1:]) and (exit_code := delegation.attempt(sys.argv[1:])) is not None:
+            return exit_code
+
     def on_loaded() -> None:
         gc.freeze()  # modules are permanent, so no collection needs to scan them, before a fork or at exit
         if not is_run_command:  # `run` soon executes the program, and collecting would only delay that

@@ -11,6 +11,7 @@ from functools import partial
 from importlib import import_module
 from typing import NoReturn
 
+from appswitch.app import delegate
 from appswitch.control.paths import RunDir
 from appswitch.installation import pinning
 from appswitch.launch import confine, execution, launcher
@@ -31,8 +32,11 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
 
 
 def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
-    """Replace this process with `argv`."""
-    execution.exec_program(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
+    """Replace the command's process with `argv`."""
+    variables = {os.fsencode(name): os.fsencode(value) for name, value in env.items()}
+    if delegate.is_active():
+        raise delegate.Execution(argv, variables)
+    execution.exec_program(argv[0], argv, variables)
 
 
 def start(

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 from typing import Any
 
 from appswitch import previous_release, release
-from appswitch.app.keyboard import POLL_INTERVAL, Keyboard, describe_terminal
+from appswitch.app.keyboard import POLL_INTERVAL, Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.parts.process_tree import STOP_TIMEOUT
 from appswitch.app.runner.clients import MAX_MESSAGE
@@ -80,8 +80,6 @@ class Session:
     def send(self, op: str, **fields: object) -> None:
         """Send a request. This is safe to call from a signal handler."""
         self._sent += 1
-        if op == "up":
-            fields["terminal"] = describe_terminal()
         with suppress(OSError):  # `wait` will notice the closed connection
             wire.send(self._sock, {"op": op, "release": release.NUMBER, **fields}, limit=MAX_MESSAGE)
 

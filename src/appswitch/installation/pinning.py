@@ -60,6 +60,14 @@ def pin(module_names: Collection[str], data_patterns: Collection[str] = ()) -> N
         _pin.finder.install()
 
 
+def unpin() -> None:
+    """Let this process load from the installation without further checks. It must have just seen no change."""
+    global _pin
+    if _pin is not None:
+        sys.meta_path.remove(_pin.finder)
+        _pin = None
+
+
 def has_changed() -> bool:
     """Return whether executing this installation could load anything but the pinned version."""
     return _pin is not None and _pin.has_changed()

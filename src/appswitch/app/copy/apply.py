@@ -11,13 +11,14 @@ from contextlib import contextmanager, suppress
 from enum import Enum, auto
 from functools import partial
 
-from appswitch.app import gradle, status
+from appswitch.app import delegate, gradle, status
 from appswitch.app.copy import deploy, docker, host_ports, planning, preparation, stopping, switches
 from appswitch.app.copy.choices import Intent
 from appswitch.app.copy.compare import CopyChange
 from appswitch.app.copy.deploy import DeployOptions
 from appswitch.app.copy.locate import Copy
 from appswitch.app.copy.placement import name_in_use_error, pass_on_focus
+from appswitch.app.keyboard import describe_terminal
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
 from appswitch.app.parts import diagnosis, readiness
@@ -136,6 +137,7 @@ class StartRequest:
         self.has_joined = not isinstance(socket_or_lock, int)
         if isinstance(socket_or_lock, int):
             with open(socket_or_lock, "rb"):  # no runner is up, and this is its lock; the block closes our copy
+                delegate.decline()
                 switches.check_not_nested()  # the runner of the caller's own copy has just exited
                 self._prepare()
                 try:
@@ -167,6 +169,7 @@ class StartRequest:
                 spares_others=self._spares_others,
                 env=planning.environment_in(self.plan, self.state),
                 distributed=self._distributed,
+                terminal=describe_terminal(),
                 follow=follow,
                 linger=linger,
                 detach=detach,

@@ -17,6 +17,8 @@ output into lines for the log, and `warnings.py` finds what the user should be t
 (`docker_engine_watch.py`, `docker_covers.py`), and starts the proxy when that is needed (`docker_proxy.py`).
 `docker_clients.py` admits the clients, and `docker_gateways.py` opens the ports at which containers call the parts.
 
+`delegates.py` forks a process for a command such as `app run`, which then need not load its modules.
+
 `deploy.py` replaces running instances: `updates.py` decides which, and `deploy_order.py` when. `turns.py` lets one
 command at a time do that.
 

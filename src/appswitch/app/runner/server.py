@@ -40,7 +40,7 @@ from functools import partial
 from pathlib import Path
 
 from appswitch import previous_release, release
-from appswitch.app import access, logs
+from appswitch.app import access, logs, status
 from appswitch.app.checkout_reports import CheckoutWatch
 from appswitch.app.file import git_layout
 from appswitch.app.logs import LogLine
@@ -48,6 +48,7 @@ from appswitch.app.parts import leftovers
 from appswitch.app.plan import Plan
 from appswitch.app.runner import window_requests
 from appswitch.app.runner.clients import CommandConnection
+from appswitch.app.runner.delegates import Delegates
 from appswitch.app.runner.job_control import JobControl
 from appswitch.app.runner.run_commands import RunCommands
 from appswitch.app.runner.runner import Runner
@@ -128,6 +129,9 @@ class _Server:
         if plan.sandbox:
             self._listen_to_sandbox(plan.digest)
         self._handle_signals()
+        self._delegates: Delegates | None = None
+        with suppress(OSError):  # commands are slower without
+            self._delegates = Delegates(self._loop, os.path.dirname(plan.file), self._admits_programs)
         if git_layout.places(Path(plan.file).parent):
             with suppress(OSError):  # the folder was removed just now
                 CheckoutWatch(self._loop, state.run_dir, plan, self._set_warning)
@@ -147,6 +151,8 @@ class _Server:
                     deadline = None if delay is None else time.monotonic() + delay
                     self._publish()
             self._listener.close()
+            if self._delegates:
+                self._delegates.close()
             self._is_ending = True
             runner.finish()
             leftovers.wait_until_removed(self._state.run_dir, runner.plan.digest)
@@ -169,6 +175,11 @@ class _Server:
             return True
         is_wanted = self._is_kept or any(client.holds and client.lingers for client in self._clients)
         return is_wanted and not self._is_ending and (self._outlasts_parts() or self._run_commands.exist())
+
+    def _admits_programs(self) -> bool:
+        rows = self._runner.rows()
+        is_settled = not status.unsettled(rows, [row.key for row in rows])
+        return self._is_kept and not self._is_ending and self._runner.is_active and is_settled
 
     def _outlasts_parts(self) -> bool:
         """Return whether a program in the sandbox may still restart a part, or the copy has used Docker."""

@@ -8,7 +8,7 @@ from contextlib import chdir, closing
 from functools import partial
 from pathlib import Path
 
-from appswitch.app import logs, status
+from appswitch.app import delegate, logs, status
 from appswitch.app.command import become
 from appswitch.app.copy import apply, compare, docker, planning, preparation, start_commands
 from appswitch.app.copy.apply import StartRequest
@@ -23,6 +23,8 @@ from appswitch.cli.commands.app import arguments, browse, foreground, in_copy
 from appswitch.cli.commands.run import find_or_start_switch
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
+from appswitch.control import client
+from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 
@@ -127,8 +129,12 @@ def restart(values: Values, args: list[str]) -> int:
 def run(values: Values, command: list[str]) -> int:
     """Run a command inside the application. If that is down on all hosts, start it for the command's duration."""
     options, copy = arguments.deploy_options(values), Locator(arguments.parse(values)).copy_in_use()
-    change = compare.for_command(copy, planning.load(copy), find_or_start_switch)
+    if copy.running is None:
+        delegate.decline()
+    change = compare.for_command(copy, planning.load(copy), _find_switch_for_command)
     plan, placement, request = change.plan, change.placement, StartRequest(change, options)
+    if placement.replaced:
+        delegate.decline()
     run_dir = placement.state.run_dir
     is_by_systemd = not request.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
@@ -157,9 +163,18 @@ def run(values: Values, command: list[str]) -> int:
                 return print_stderr(f"{plan.name} did not start, so the command was not run", 125)
             warn(f"{plan.name} did not start, so the command runs in the copy without its server")
         request.is_quiet = True
+        if not session.is_kept:
+            delegate.decline()
         # If the application stays up by itself, this process can become the command. Otherwise it must stop it later.
         code = None if session.is_kept else in_copy.run_and_wait(argv, env)
         request.release()
     if code is None:
         become(argv, env)
     return code
+
+
+def _find_switch_for_command(run_dir: str | None) -> ControlConnection:
+    if (connection := client.find(run_dir, os.environ, os.geteuid())) is not None:
+        return connection
+    delegate.decline()
+    return find_or_start_switch(run_dir)
