@@ -1,6 +1,7 @@
 """Measures how long commands take: `make bench WHAT=commands`, as root.
 
-AppSwitch has its compiled core, its launcher and its bytecode. Most of each time is that of Python's imports. A Tab
+AppSwitch has its compiled core, its launcher and its bytecode. Most of each time is that of Python's imports, which a
+copy's delegate spares its daily commands. A Tab
 that completes a program's name also asks the switch, as `ps` does.
 
 The first `run` waits until the switch has imported the code of all its processes, which they then share in memory. The
@@ -28,6 +29,7 @@ from ..harness.procs import Unavailable
 from ..harness.record import Run
 from ..harness.switch import Switch
 from ..report import commands as report
+from . import daily
 from .sandbox import let_users_open_tun
 
 #: A start is short and varies widely, so it is repeated this often in each round.
@@ -48,11 +50,9 @@ def time_command(lab: Lab, switch: Switch, words: str, pause: float = 0.0) -> fl
     return 1000 * (time.perf_counter() - started_at)
 
 
-def alternate(
-    lab: Lab, case: str, samplers: Mapping[str, Callable[[], float]], per_round: int = STARTS_PER_ROUND
-) -> None:
+def alternate(lab: Lab, case: str, samplers: Mapping[str, Callable[[], float]]) -> None:
     """Sample the cells in turn."""
-    for _ in range(lab.settings.rounds * per_round):
+    for _ in range(lab.settings.rounds * STARTS_PER_ROUND):
         for cell, sample in samplers.items():
             lab.results.add(case, cell, report.OWN, sample())
 
@@ -65,7 +65,6 @@ def measure_commands(lab: Lab, switch: Switch) -> None:
 
     with switch:
         lines = {
-            report.PS: "ps",
             report.TAB: slowest("completion --words -- {} "),
             report.HELP: slowest("{} --help"),
             report.VERSION: "--version",
@@ -74,14 +73,20 @@ def measure_commands(lab: Lab, switch: Switch) -> None:
         alternate(lab, report.COMMANDS, {cell: partial(timed, words) for cell, words in lines.items()})
 
 
-def measure_first_run(lab: Lab, switch: Switch) -> None:
-    def first_run() -> float:
+def measure_first_run(lab: Lab, own: Switch) -> None:
+    def first_run(switch: Switch) -> float:
         try:
             return time_command(lab, switch, "run --name web -- true", pause=0.1)
         finally:
             time_command(lab, switch, "down --force")
 
-    alternate(lab, report.FIRST_RUN, {report.RUN: first_run}, per_round=2)
+    switches = {report.OWN: own}
+    for variant in lab.comparisons:
+        with lab.using(variant):
+            switches[variant.name] = lab.switch()
+    for _ in range(2 * lab.settings.rounds):
+        for name, switch in switches.items():
+            lab.results.add(report.FIRST_RUN, report.RUN, name, first_run(switch))
 
 
 def measure_sandbox(lab: Lab, switch: Switch) -> None:
@@ -95,7 +100,13 @@ def measure_sandbox(lab: Lab, switch: Switch) -> None:
         alternate(lab, report.SANDBOX, {report.PROFILE: start})
 
 
-CASES = {report.COMMANDS: measure_commands, report.FIRST_RUN: measure_first_run, report.SANDBOX: measure_sandbox}
+CASES: dict[str, Callable[[Lab, Switch], None]] = {
+    report.COMMANDS: measure_commands,
+    report.FIRST_RUN: measure_first_run,
+    report.SANDBOX: measure_sandbox,
+    report.DAILY: lambda lab, _: daily.measure_alone(lab),
+    report.CROWD: lambda lab, _: daily.measure_in_crowd(lab),
+}
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
@@ -114,7 +125,7 @@ def write(run: Run) -> dict[str, str]:
     return {report.FILE: report.markdown(run)}
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, write, report.FILE)
+PAGE = page.Page(report.NAME, list(CASES), measure, write, report.FILE, switches=[report.OWN])
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

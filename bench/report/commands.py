@@ -12,7 +12,17 @@ PS, TAB, HELP, VERSION = "`ps`", "the slowest Tab", "the slowest help", "`--vers
 UP, RUN = "`up`, when the switch is up", "the first `run`, which starts the switch"
 PROFILE = "a sandbox with a profile"
 
-_CELLS = {COMMANDS: (PS, TAB, HELP, VERSION, UP), FIRST_RUN: (RUN,), SANDBOX: (PROFILE,)}
+DAILY, CROWD, COSTS = "daily", "crowd", "costs"
+COPIES, PROGRAMS = 30, 300
+PYTHON, STATUS = "`python -c pass`, for comparison", "`status`"
+APP_RUN, APP_PS, APP_LOGS = "`app run -- true`", "`app ps`", "`app logs`"
+APP_DOWN, APP_UP = "`app down`, of a server that exits at once", "`app up -d` again, of a small Python server"
+OUTPUT, MEMORY = "a start command's output, MB/s", "the memory (PSS) that one more copy adds, MiB"
+#: The cases in which the variants of `--compare` take part.
+COMPARED = (FIRST_RUN, DAILY, CROWD, COSTS)
+
+_DAILY_CELLS = (PYTHON, APP_RUN, APP_PS, APP_LOGS, APP_DOWN, APP_UP, PS, STATUS)
+_CELLS = {COMMANDS: (TAB, HELP, VERSION, UP), FIRST_RUN: (RUN,), SANDBOX: (PROFILE,)}
 
 
 def markdown(run: Run) -> str:
@@ -23,11 +33,21 @@ def markdown(run: Run) -> str:
         if run.results.has(case)
         for cell in cells
     ]
+    cases = {DAILY: "one copy, ms", CROWD: f"{COPIES} copies and {PROGRAMS} programs, ms"}
+    cases = {case: heading for case, heading in cases.items() if run.results.has(case)}
+    daily = [[cell, *(spread(run.results.get(case, cell, OWN)) for case in cases)] for cell in _DAILY_CELLS]
+    costs = [
+        [cell, spread(values)] for cell in (OUTPUT, MEMORY) if (values := run.results.get(COSTS, cell, OWN)).samples
+    ]
     text = f"""
 ## Commands
 
 {made(run, "make bench WHAT=commands")}
 
-{table(["command", "ms"], rows)}
+{table(["command", *cases.values()], daily) if cases else ""}
+
+{table(["other command", "ms"], rows)}
+
+{table(["cost of a copy", "figure"], costs) if costs else ""}
 """
     return reflow(text) + "\n"

@@ -3,6 +3,7 @@
 from ..harness.cpu import idle_case
 from ..harness.stats import Results
 from ..harness.variants import network_of
+from . import commands
 from .tables import figure, spread, table
 from .workloads import SWITCH_TIME
 
@@ -11,7 +12,17 @@ _BRIDGE = "bridge"
 
 def markdown(results: Results) -> str:
     """Return the tables of the comparisons' rates and of their switches' time, or "" if the run had no comparison."""
-    return "\n\n".join(filter(None, (_rates(results), _switch_times(results))))
+    return "\n\n".join(filter(None, (_rates(results), _switch_times(results), _commands(results))))
+
+
+def _commands(results: Results) -> str:
+    """Return a table with the figures of commands, beside those of each comparison."""
+    rows = [
+        [case, cell, variant, *(spread(results.get(case, cell, each)) for each in (network_of(variant), variant))]
+        for case, cell, variant in results.figures
+        if case in commands.COMPARED and variant != network_of(variant)
+    ]
+    return table(["case", "not published", "variant", "current", "variant's"], rows) if rows else ""
 
 
 def _switch_times(results: Results) -> str:
