@@ -49,7 +49,9 @@ _SUMMARIES = {
         "Once this host has seen": "[how applications run](app-lifecycle.md)",
         "After --sandbox,": "[confined applications](sandbox.md#confined-applications)",
     },
-    "app attach": {"Without PART,": "[breakpoints](../guides/apps.md#breakpoints)"},
+    "app attach": {
+        "In a start command's terminal,": "[the terminal](terminal.md) and [breakpoints](../guides/apps.md#breakpoints)"
+    },
     "app restart": {"The `once` steps": "[restarts](app-lifecycle.md#restarts)"},
     "profile": {"A profile is the file": "[profiles](sandbox.md#profiles)"},
     "up": {

@@ -160,14 +160,15 @@ _LOGS = Subcommand(
 _ATTACH = Subcommand(
     "attach",
     "[PART]",
-    "type to a part, such as one that waits in a debugger",
+    "type to a start command, or to a part in a debugger",
     attach.attach,
-    "Show a running part's last lines and its prompt, and pass it the lines that you type.",
+    "Show a start command's terminal, or a running part's last lines and its prompt, and pass on what you type.",
     (),
     examples=("", "api"),
     details="""
-Without PART, it chooses the parts that wait at a debugger's prompt, or else all parts. Ctrl-C or Ctrl-D detaches, and
-stops nothing. Piped input works too. It does not work inside a sandbox.""",
+In a start command's terminal, Ctrl-] detaches, and every other key goes to the command. Any other part gets whole
+lines, and Ctrl-C or Ctrl-D detaches. Without PART, it chooses the parts that wait at a debugger's prompt, or else all
+parts. Piped input works too. It does not work inside a sandbox.""",
 )
 _PS = Subcommand(
     "ps",
@@ -242,7 +243,7 @@ _BROWSE = Subcommand(
     examples=("", "http://localhost:3000/login", "/admin", "--proxy-only"),
     details="""
 The window reaches exactly what `app run` reaches, and keeps its cookies in a profile for this copy. $BROWSER chooses
-Chromium, Chrome or Firefox. The command returns when the window is open. It does not work in a sandbox.""",
+Chromium, Firefox or a relative. The command returns when the window is open. It does not work in a sandbox.""",
 )
 _RUN = Subcommand(
     "run",
