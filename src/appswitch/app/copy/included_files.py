@@ -8,8 +8,9 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from appswitch.control.errors import SwitchError
@@ -23,9 +24,28 @@ _MAX_SEARCHED_FILES, _MAX_SEARCHED_SIZE = 200, 1 << 20
 def listed(main_folder: Path) -> list[str]:
     """Return the relative paths of the files that are listed and ignored. Raises SwitchError."""
     matching = _git(main_folder, b"", "ls-files", "-z", "--others", "--ignored", f"--exclude-from={FILE_NAME}")
-    ignored = _git(main_folder, matching, "check-ignore", "-z", "--stdin") if matching else b""
-    paths = map(os.fsdecode, ignored.split(b"\0"))
-    return [path for path in paths if path and not path.endswith("/")]  # git names another checkout as a whole
+    paths = _ignored(main_folder, map(os.fsdecode, matching.split(b"\0")))
+    paths = [path for path in paths if not path.endswith("/")]  # git names another checkout as a whole
+    folders = {path: os.path.dirname(path) for path in paths}
+    ignored_folders = set(_ignored(main_folder, set(folders.values())))
+    try:
+        patterns = (main_folder / FILE_NAME).read_text("utf-8-sig", "surrogateescape").splitlines()
+    except OSError as error:
+        raise SwitchError(f"cannot read {main_folder / FILE_NAME} ({error.strerror}): fix that") from None
+    unwanted = {folder for folder in ignored_folders if not _names_folder(patterns, folder)}
+    return [path for path in paths if folders[path] not in unwanted]
+
+
+def _names_folder(patterns: Iterable[str], folder: str) -> bool:
+    """Return whether a pattern names a folder or one around it. `local.py` is not meant for the files of `.venv`."""
+    names = {name for pattern in patterns for name in pattern.strip().split("/")} - {"**"}
+    return any(fnmatchcase(part, name) for part in folder.split("/") for name in names)
+
+
+def _ignored(folder: Path, paths: Iterable[str]) -> list[str]:
+    given = b"".join(os.fsencode(path) + b"\0" for path in paths if path)
+    ignored = _git(folder, given, "check-ignore", "-z", "--stdin") if given else b""
+    return list(map(os.fsdecode, ignored.split(b"\0")[:-1]))
 
 
 def copy(main_folder: Path, worktree: Path, paths: Sequence[str]) -> list[str]:
