@@ -273,3 +273,8 @@ def test_a_container_is_not_awaited_after_a_parts_failure():
     rows = [{"part": "main", "state": "exited"}, {"part": "docker:db", "state": "running"}]
     assert urls.may_start_server(rows)
     assert not urls.may_start_server([rows[0] | {"state": "failed"}, rows[1]])
+
+
+def test_only_the_word_null_trusts_pages_that_hide_their_address():
+    assert pages.trusted_hosts({pages.TRUST_VARIABLE: "NULL, a.example"}) == {pages.UNNAMED, "a.example"}
+    assert pages.trusted_hosts({pages.TRUST_VARIABLE: f"{pages.UNNAMED} * ://"}) == set()

@@ -15,6 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from importlib import import_module
+from typing import Any
 
 from appswitch.app import delegate
 from appswitch.control import wire
@@ -101,7 +102,7 @@ def _take_over(sock: socket.socket, fds: list[int], variables: dict[bytes, bytes
     fcntl.fcntl(sock, fcntl.F_SETFL, os.O_ASYNC)
 
 
-def _carry_out(arguments: list[str]) -> object:
+def _carry_out(arguments: list[str]) -> Any:
     """Run a command line, and return the answer for its caller."""
     delegate.begin()
     sys.argv[1:] = arguments

@@ -32,9 +32,10 @@ def is_local_address(address: str) -> bool:
 
 
 def trusted_hosts(environment: Mapping[str, str]) -> set[str]:
-    """Return the hosts that `TRUST_VARIABLE` lists, by themselves or in URLs."""
+    """Return the hosts that `TRUST_VARIABLE` lists, by themselves or in URLs. `null` stands for `UNNAMED`."""
     words = environment.get(TRUST_VARIABLE, "").lower().encode(errors="replace").replace(b",", b" ").split()
-    return {_host_of(word if b"://" in word else b"http://" + word) for word in words} - {UNNAMED}
+    hosts = {_host_of(word if b"://" in word else b"http://" + word) for word in words} - {UNNAMED}
+    return {UNNAMED if host == "null" else host for host in hosts}
 
 
 def page_to_check(headers: Headers) -> str | None:
@@ -73,8 +74,8 @@ def refusal(page: str, server: str) -> str:
     """Return the line for the log about a page's request to `server`, which has a host and a port."""
     if page == UNNAMED:
         return (
-            f"refused a request to {server} from a page of another host that hides its address: if that page is "
-            "yours, use one host name for both, or let it send a referrer"
+            f"refused a request to {server} from a page that hides its address: if that page is yours, use one host "
+            f"name for both, or close the window, and open it with {TRUST_VARIABLE}=null"
         )
     return (
         f"refused a request to {server} from the outside page {page}: to allow that, close the window, and open it "
