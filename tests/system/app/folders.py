@@ -128,3 +128,11 @@ def browse(host, name, port, uid=-1):
         return int(head.split()[1]), body
 
     return host.namespace.call(get)
+
+
+def is_free(host, port):
+    def probe():
+        with socket.socket() as sock:
+            return sock.connect_ex(("127.0.0.1", port)) != 0
+
+    return host.namespace.call(probe)

@@ -10,8 +10,7 @@ from support.program import wait_until
 from system.api.browser import Browser
 from system.api.firefox import Firefox
 from system.app.fixtures import folder_on, own_host
-from system.app.folders import browse
-from system.app.test_app_servers import is_free
+from system.app.folders import browse, is_free
 
 __all__ = ["folder_on", "own_host"]
 

@@ -8,7 +8,7 @@ import pytest
 
 from support.program import wait_until
 from system.app.fixtures import folder_on, own_host
-from system.app.folders import browse, confine
+from system.app.folders import browse, confine, is_free
 
 __all__ = ["folder_on", "own_host"]
 
@@ -44,14 +44,6 @@ def visit(folder, port):
 
 def linked_ports(folder, part="main"):
     return sorted(int(url.rpartition(":")[2]) for url in folder.ps()[part]["links"])
-
-
-def is_free(host, port):
-    def probe():
-        with socket.socket() as sock:
-            return sock.connect_ex(("127.0.0.1", port)) != 0
-
-    return host.namespace.call(probe)
 
 
 def fifo(folder, name):
