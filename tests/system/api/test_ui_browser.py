@@ -275,6 +275,7 @@ def test_trouble_outside_names_and_the_table_of_flows(browser: Browser) -> None:
         idle | {"service": "192.0.2.7", "connects": 60, "connects_per_s": 1, "dns_name": "pay.example"},
         idle | {"service": "192.0.2.8", "connects": 12, "connects_per_s": 0.2},
         idle | {"service": "db", "refusals": 2, "denied": 2, "refused_port": 80, "reason": "no group in common"},
+        idle | {"service": "tracker.example", "refusals": 1, "denied": 1, "reason": "not in its allow list"},
         idle | {"client": "cart", "service": "emial", "refusals": 1, "unresolved": 1, "reason": typo},
     ]
     api.documents["traffic"]["links"][1] |= {"refused_port": 25, "reason": closed}
@@ -291,7 +292,7 @@ def test_trouble_outside_names_and_the_table_of_flows(browser: Browser) -> None:
         browser.wait(NAMES, "pay.example")
         assert (browser.texts(".box.red .name"), browser.texts(".box.amber .name")) == (["! email"], ["! cart"])
         browser.wait(".box.amber .caption", "1/2 draining")
-        assert browser.texts(".box.address .caption") == ["outside", "unresolved name", "outside"]
+        assert browser.texts(".box.address .caption") == ["outside", "unresolved name", "outside", "denied name"]
         assert browser.texts("[data-key=Busiest] .row")[0].startswith("web → cart")
         browser.press("f")
         browser.wait("#flow-count", "5 of the last 5 flows")

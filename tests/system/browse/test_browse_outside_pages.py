@@ -50,6 +50,25 @@ def test_each_request_of_a_connection_is_checked(desktop):
     assert ask(connect("rebound.example"), "same-origin", {}) == "reset"
     assert ask(connect(), "rebound", {"Origin": "http://rebound.example:8000"}) == "reset"
 
-    assert seen(shop.path) == ["plain", "body", "chunks", "declined", "trusted"]
+    # A page without a referrer gets the images of a server that a local one of that kind has named, and nothing else.
+    image = {"Sec-Fetch-Site": "cross-site", "Sec-Fetch-Mode": "no-cors", "Sec-Fetch-Dest": "image"}
+    assert ask(connect(), "early-image", image) == "reset"
+    assert "a.css" in desktop.get(port, "127.0.0.1:8000/assets")
+    assert ask(connect(), "image", image) == "shop"
+    assert ask(connect(), "script", image | {"Sec-Fetch-Dest": "script"}) == "reset"
+    assert ask(connect(), "outside-image", image | {"Referer": "http://allowed.example:7001/"}) == "reset"
+
+    assert seen(shop.path) == ["plain", "body", "chunks", "declined", "trusted", "image"]
     advice = "localhost:8000 from the outside page allowed.example: to allow that, close the window, and open it with"
     wait_until(lambda: advice in shop.app("logs").stdout, lambda: shop.app("logs").stdout)
+
+
+def test_a_navigation_to_a_stopped_server_gets_a_page(desktop):
+    shop = desktop.copy("stopped", ["127.0.0.1 8000", "127.0.0.1 8001"])
+    shop.app("up", "-d")
+    _, port = desktop.proxy(shop)
+    navigation = ["-H", "Sec-Fetch-Mode: navigate", "-H", "Sec-Fetch-Dest: document", "-H", "Accept: text/html"]
+    assert desktop.get(port, "localhost:8000") == "stopped"
+    shop.app("down", "web")
+    assert "<h1>The server has stopped</h1>" in desktop.get(port, "localhost:8000", *navigation)
+    assert desktop.get(port, "localhost:8000") == desktop.get(port, "localhost:8002", *navigation) == "nothing"

@@ -33,12 +33,16 @@ _STYLE = (
 _RELOAD_SCRIPT = """
 const shown = document.documentElement.dataset.answer;
 async function check() {
-  const answer = await fetch("/favicon.ico", {method: "HEAD", cache: "no-store", redirect: "manual"}).catch(() => null);
+  const options = {method: "HEAD", cache: "no-store", redirect: "manual"};
+  const answer = await fetch("/favicon.ico?appswitch", options).catch(() => null);
+  document.querySelector("small").textContent = `${answer ? "" : "Nothing answers now. "}This page reloads by itself.`;
   if (answer && answer.headers.get("AppSwitch-Answer") !== shown) location.reload();
   else setTimeout(check, 1000);
 }
 setTimeout(check, 1000);
 """
+#: The start of the requests of that script.
+POLL = b"HEAD /favicon.ico?appswitch "
 _SCRIPT_HASH = binascii.b2a_base64(hashlib.sha256(_RELOAD_SCRIPT.encode()).digest(), newline=False).decode()
 _POLICY = f"default-src 'none'; style-src 'unsafe-inline'; script-src 'sha256-{_SCRIPT_HASH}'; connect-src 'self'"
 

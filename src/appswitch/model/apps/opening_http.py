@@ -172,6 +172,13 @@ def not_running(name: str) -> HttpError:
     return HttpError(503, text, service=name)
 
 
+def server_has_stopped(port: int) -> HttpError:
+    """Return the page for a copy's own window, whose proxy knows nothing of parts."""
+    advice = "`appswitch app ps` shows its parts, and `appswitch app restart` starts them again"
+    text = f"Nothing listens on port {port} of this copy now. In its folder, {advice}."
+    return HttpError(503, text, service=f"port {port}", title="The server has stopped")
+
+
 def copy_is_down(name: str) -> HttpError:
     text = f"{name} is not running: run `appswitch app up` in its folder."
     return HttpError(503, text, service=name, title=f"{name} is not running")

@@ -144,6 +144,7 @@ function addressGroups(nodes) {
   return Object.entries({
     "unnamed clients": (node) => node.kind === "client" && isAddress(node.name),
     "other addresses": (node) => node.kind === "address" && isAddress(node.name),
+    "denied names": (node) => node.role === "denied name" && !isAddress(node.name),
     "unresolved names": (node) => node.role === "unresolved name" && !isAddress(node.name),
   })
     .map(([name, has]) => ({ name, has, members: nodes.filter(has) }))

@@ -145,6 +145,8 @@ function addEnds(nodes, links, status, pastServers) {
 /** What a destination without instances is. */
 function roleOf(links, range) {
   if (links.some(({ address }) => isAddress(address) && !isInRange(address, range))) return "outside";
+  // A denied lookup says nothing about the name's server, which is usually outside.
+  if (links.every((link) => link.denied && !refused(link) && !link.connects && !link.open)) return "denied name";
   return links.every((link) => link.unresolved && link.unresolved === link.refusals && !link.connects) ? "unresolved name" : NO_INSTANCE;
 }
 

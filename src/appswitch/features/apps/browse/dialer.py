@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import NamedTuple, NoReturn
 
-from appswitch.features.apps.browse import connections, pages, socks, upstream
+from appswitch.features.apps.browse import connections, pages, requests, socks, upstream
 from appswitch.features.apps.browse.connections import Connector
 from appswitch.features.apps.browse.guard import GuardedConnection, PageGuard
 from appswitch.features.apps.browse.socks import SocksTarget
@@ -27,7 +27,8 @@ from appswitch.linux.events.async_loop import AsyncLoop
 from appswitch.linux.process import forked
 from appswitch.linux.sockets import tcp_queues
 from appswitch.linux.sockets.fd_passing import receive_with_fds
-from appswitch.peer.tcp import socket_of
+from appswitch.model.apps import opening_http
+from appswitch.peer.tcp import END_AT_CLOSE, socket_of
 from appswitch.switch.processes import set_process_name
 
 #: Seconds for each step of a client's handshake, and for the answer of a company's proxy.
@@ -148,10 +149,25 @@ class _WindowClient:
         try:
             server = await self._connect_to_server(destination)
         except OSError as error:
-            await self._answer(socks.reply(error.errno or errno.EIO))
+            if error.errno == errno.ECONNREFUSED and destination in self._parts.guard.reached_servers:
+                await self._explain_absence(destination)
+            else:
+                await self._answer(socks.reply(error.errno or errno.EIO))
             raise
         await self._answer(socks.reply(0))
         return server
+
+    async def _explain_absence(self, destination: SocksTarget) -> None:
+        """Give a navigation to a server that has stopped a page which reloads. Any other request fails as usual."""
+        await self._answer(socks.WITHOUT_SERVER)
+        while requests.is_request(self._data) is not False and len(self._data) < _MAX_HEAD_SIZE:
+            if (size := requests.head_size(self._data)) is None:
+                self._data += await connections.expect(self._client, _SILENCE)
+                continue
+            if pages.is_navigation(requests.headers_of(self._data[:size])):
+                self._client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, END_AT_CLOSE)
+                await self._answer(opening_http.server_has_stopped(destination.port).encode(self._data))
+            return
 
     async def _through_proxy(self, destination: SocksTarget) -> _socket.socket:
         await self._answer(socks.reply(0))  # only the client's first bytes tell what the proxy is to be asked

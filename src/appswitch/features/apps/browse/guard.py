@@ -22,6 +22,7 @@ from appswitch.peer.tcp import END_AT_CLOSE, has_failed
 
 #: Beyond this number, the oldest outside host is forgotten, and is then judged by its current address.
 _MAX_OUTSIDE_HOSTS = 1 << 16
+_MAX_SERVERS = 1024
 
 
 class _RefusedRequest(Exception):
@@ -44,6 +45,10 @@ class PageGuard:
         self._report = report
         #: The hosts that were reached outside. Their pages stay outside ones, even if their names are rebound.
         self._outside_hosts = BoundedDict[str, None](_MAX_OUTSIDE_HOSTS)
+        #: The servers that a local page which hides its address has named, as Django's do a bundler's.
+        self.embedded_servers = BoundedDict[tuple[str, int], None](_MAX_SERVERS)
+        #: The local servers that the window has reached.
+        self.reached_servers = BoundedDict[tuple[str, int], None](_MAX_SERVERS)
 
     def is_local(self, host: str, address: str) -> bool:
         """Return whether a host that has this address is local."""
@@ -61,6 +66,8 @@ class PageGuard:
             self._report(pages.rebinding_refusal(host))
             return False
         page = pages.page_to_check(headers)
+        if page == pages.UNNAMED and pages.is_passive(headers) and (host, to.port) in self.embedded_servers:
+            return True
         if page is None or page == host or page in self._trusted_hosts or await self._is_local_page(page):
             return True
         self._report(pages.refusal(page, authority(*to)))
@@ -90,6 +97,7 @@ class GuardedConnection:
     async def run(self, timers: Timers) -> None:
         """Forward both streams until they have ended, or one has failed. Raises OSError."""
         splice.prepare(self._server)
+        self._guard.reached_servers[self._to] = None
         with suppress(OSError, _RefusedRequest):  # also as the members of a group
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._forward_requests())
@@ -97,7 +105,12 @@ class GuardedConnection:
         await self._await_delivery(timers)
 
     async def _forward_responses(self) -> None:
+        is_hiding_page = False
         while data := await connections.receive(self._server):
+            if data.startswith(b"HTTP/1."):
+                is_hiding_page = pages.hides_address(data)
+            for server in pages.loopback_servers(data) if is_hiding_page else ():
+                self._guard.embedded_servers[server] = None
             await connections.send(self._client, data)
         _forward_end(self._server, self._client)
 

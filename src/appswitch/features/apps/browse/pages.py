@@ -19,6 +19,11 @@ TRUST_VARIABLE = "APPSWITCH_BROWSE_TRUST"
 UNNAMED = "?"
 
 _WEB_URL = re.compile(rb"https?://([^/?#]*)")
+_HIDING_POLICY = re.compile(rb"\nreferrer-policy:[^\n]*(?:same-origin|no-referrer)\s*\n")
+_HTML = re.compile(rb"\ncontent-type: *text/html")
+_LOOPBACK_URL = re.compile(rb"//((?:[a-z0-9.-]{1,253}\.)?localhost|127\.0\.0\.1):([0-9]{1,5})\b")
+#: What a page can display, but neither read nor execute.
+_PASSIVE_DESTINATIONS = (b"image", b"style", b"audio", b"video")
 
 
 def is_local_name(name: str) -> bool:
@@ -54,6 +59,26 @@ def page_to_check(headers: Headers) -> str | None:
     if referer := headers.get(b"referer"):
         return _host_of(referer)
     return UNNAMED if site or b"origin" in headers else None
+
+
+def hides_address(response: bytes) -> bool:
+    """Return whether a response begins with the head of a page that sends other hosts no referrer, as Django's do."""
+    head = response.partition(b"\r\n\r\n")[0].lower() + b"\r\n"
+    return bool(_HIDING_POLICY.search(head) and _HTML.search(head))
+
+
+def loopback_servers(html: bytes) -> list[tuple[str, int]]:
+    """Return the host and the port of each URL at loopback in a piece of a page."""
+    return [(host.decode(), int(port)) for host, port in _LOOPBACK_URL.findall(html)]
+
+
+def is_passive(headers: Headers) -> bool:
+    """Return whether a request is a plain GET for an image, a style sheet or media."""
+    return headers.get(b"sec-fetch-dest") in _PASSIVE_DESTINATIONS and headers.get(b"sec-fetch-mode") == b"no-cors"
+
+
+def is_navigation(headers: Headers) -> bool:
+    return headers.get(b"sec-fetch-mode") == b"navigate" and headers.get(b"sec-fetch-dest") == b"document"
 
 
 def _opens_window(headers: Headers) -> bool:

@@ -84,3 +84,7 @@ def reply(error: int) -> bytes:
 
 def _reply(code: int) -> bytes:
     return bytes([_VERSION, code, 0, _IPV4]) + bytes(6)
+
+
+#: Says that a connection has been made, although the proxy will answer by itself. Browsers ignore the port in it.
+WITHOUT_SERVER = reply(0)[:-1] + b"\1"

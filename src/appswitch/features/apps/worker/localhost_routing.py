@@ -61,7 +61,7 @@ from appswitch.linux.sockets import end_hold, sock_diag, wrapped
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls, url_names
-from appswitch.model.apps.error_pages import HttpError
+from appswitch.model.apps.error_pages import POLL, HttpError
 from appswitch.model.apps.folder_routing import ClientFolder
 from appswitch.model.apps.opening_http import BadRequest, NoHost, host_of
 from appswitch.model.apps.page_requests import closing_head, read_head
@@ -556,7 +556,7 @@ class OpenedPorts(WorkerExtension):
 
     def _count_refusal(self, client: OpenedClient, error: HttpError) -> None:
         self._worker.counters.add("exposed_refused")
-        if error.service:
+        if error.service and not (unread(client.sock) or b"").startswith(POLL):
             self._worker.flows.add(client.flow(error.service).refused())
 
     def _report_unknown_user(self, host_port: int) -> None:

@@ -42,6 +42,8 @@ class Handler(BaseHTTPRequestHandler):
         elif name == "login":
             back = f"{parse_qs(url.query)['back'][0]}&login={ME}"
             self.answer("", {"Location": back, "Set-Cookie": f"session={ME}; Secure; Max-Age=600"}, 302)
+        elif name == "assets":
+            self.answer('<link href="http://localhost:8000/a.css">', {"Content-Type": "text/html"})
         elif name == "cookie":
             self.answer(self.headers.get("Cookie", ""))
         else:
