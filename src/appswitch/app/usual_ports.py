@@ -26,7 +26,8 @@ class UsualPorts(NamedTuple):
     def lack(self, ports: Collection[int]) -> str | None:
         """Describe what a command that listens on these ports must still do, or return None."""
         if missing := sorted(set(self.fixed).difference(ports)):
-            return f"to listen on port{'s' if missing[1:] else ''} {', '.join(map(str, missing))}, as it did before"
+            others = f" (it listens on {_listed(new)})" if (new := set(ports) - self.all) else ""
+            return f"to listen on port{'s' if missing[1:] else ''} {_listed(missing)}, as it did before{others}"
         count = len(self.all)
         if len(ports) >= count:
             return None
@@ -37,3 +38,7 @@ class UsualPorts(NamedTuple):
         new, has_lost_one = set(ports) - self.all, not self.all.issubset(ports)
         varying = {port for port in new if has_lost_one or port >= FIRST_EPHEMERAL_PORT}
         return UsualPorts(sorted(set(ports) - varying), sorted(varying))
+
+
+def _listed(ports: Collection[int]) -> str:
+    return ", ".join(map(str, sorted(ports)))

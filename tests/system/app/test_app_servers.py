@@ -140,6 +140,8 @@ def test_a_server_under_app_run_has_a_row_and_a_url_for_its_user(own_host, folde
     assert row["detail"].endswith("serve 6006")
     assert visit(shop, 6006) == (200, "second/?#1")
     assert browse(own_host, "second", 6006, own_host.mode.program_owner.uid + 1)[0] == 404
+    assert f"a server of `app run` keeps running (pid {server.pid})" in shop.app("down").stderr
+    shop.app("up", "-d")
     server.stop()
     wait_until(lambda: list(shop.ps()) == ["db"] and is_free(own_host, 6006), shop.ps)
 

@@ -5,7 +5,7 @@ from appswitch.app.usual_ports import UsualPorts
 
 def test_all_ports_of_the_last_start_are_awaited():
     usual = UsualPorts().after({3000, 5173})
-    assert usual.lack({3000, 9000}) == "to listen on port 5173, as it did before"
+    assert usual.lack({3000, 9000}) == "to listen on port 5173, as it did before (it listens on 9000)"
     assert usual.lack({3000, 5173}) is None
     assert usual.after({3000}).lack({3000}) is None
 

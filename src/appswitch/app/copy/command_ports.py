@@ -1,6 +1,7 @@
 """Completes the plan of a start command with its ports: those that it is awaited for, and those of --expose."""
 
 import ipaddress
+import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 
@@ -13,6 +14,8 @@ from appswitch.linux.network import addresses
 from appswitch.model.identity import Refusal
 from appswitch.model.options import exposure
 from appswitch.model.options.program_spec import ProgramSpec
+
+_CONTAINER_BRIDGE = re.compile(r"docker\d+|br-[0-9a-f]{12}|(cni-)?podman\d+")
 
 
 def added(copy: Copy, plan: Plan) -> Plan:
@@ -60,6 +63,7 @@ def _machine_addresses(wildcard: str) -> list[str]:
     found = []
     with suppress(OSError):
         assigned = (each for each in addresses.assigned() if each.preferred and not each.link_local)
+        assigned = (each for each in assigned if not _CONTAINER_BRIDGE.fullmatch(each.interface))
         found = [each.address for each in assigned if not ipaddress.ip_address(each.address).is_loopback]
     v4, v6 = [each for each in found if ":" not in each], [each for each in found if ":" in each]
     if not (chosen := {exposure.ANY4: v4, exposure.ANY6: v6}.get(wildcard, v4 or v6)):

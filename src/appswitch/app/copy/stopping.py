@@ -37,6 +37,8 @@ def stop(run: Run, keys: list[str] | None, timeout: float | None) -> list[int]:
         for program in readiness.observe(run.run_dir, run.digest).own_programs(run.digest):
             if not program.managed and keys is None and diagnosis.is_part(program):
                 warn(f"{program.label} keeps running (pid {program.pid}): systemd or `appswitch app exec` started it")
+            elif program.is_command and program.opens and keys is None:
+                warn(f"a server of `app run` keeps running (pid {program.pid}): end it where you have started it")
     return survivors
 
 

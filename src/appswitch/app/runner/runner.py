@@ -361,11 +361,11 @@ class Runner:
             where = f"port {', '.join(map(str, ports))}"
         self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
         instance.ready_at = time.monotonic()
-        if program.published and start_command.is_command(self.plan.file):
+        if program.published and not program.port_warnings and start_command.is_command(self.plan.file):
             places = ", ".join(f"http://{place}" for place in program.published)
             self._report(part.key, instance.name, f"other machines reach it at {places}")
         about_urls = servers.wrong_url_warning(part, instance.opened), warnings.unusable_url(part)
-        for warning in filter(None, (*program.port_warnings, *about_urls)):
+        for warning in filter(None, dict.fromkeys((*program.port_warnings, *about_urls))):
             self._report(part.key, instance.name, f"warning: {warning}")
         if part.key not in self._warned and (advice := warnings.early_readiness(part, listeners)):
             self._warned.add(part.key)
