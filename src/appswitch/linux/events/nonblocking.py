@@ -24,7 +24,13 @@ _RWF_NOWAIT = 8  # linux/fs.h; for sockets and TUN devices since Linux 6.4
 _has_nowait = True
 #: A Python that was built for an old C library, as conda's and uv's are, cannot pass flags to those calls.
 _python_passes_flags = hasattr(os, "RWF_NOWAIT")
+#: The arguments of those calls that never change. Converting them for each packet would take as long as the call.
+_PREADV2, _PWRITEV2, _ONE_VECTOR, _NO_OFFSET, _OFFSET_HIGH_WORD, _FLAGS = (
+    ctypes.c_long.from_param(value) for value in (NR.preadv2, NR.pwritev2, 1, -1, 0, _RWF_NOWAIT)
+)
 _IOVEC = struct.Struct("@PN")
+_BufferStart = ctypes.c_char * 0
+_syscall = libc.libc.syscall
 
 
 def read_into(fd: int, buffer: memoryview) -> int:
@@ -33,7 +39,7 @@ def read_into(fd: int, buffer: memoryview) -> int:
         try:
             if _python_passes_flags:
                 return os.preadv(fd, (buffer,), -1, _RWF_NOWAIT)
-            return _transfer(NR.preadv2, fd, buffer)
+            return _transfer(_PREADV2, fd, buffer)
         except OSError as error:
             if not _lacks_nowait(error):
                 raise
@@ -47,7 +53,7 @@ def write(fd: int, parts: Sequence[bytes | bytearray | memoryview]) -> int:
         try:
             if _python_passes_flags:
                 return os.pwritev(fd, parts, -1, _RWF_NOWAIT)
-            return _transfer(NR.pwritev2, fd, bytearray().join(parts))
+            return _transfer(_PWRITEV2, fd, bytearray().join(parts))
         except OSError as error:
             if not _lacks_nowait(error):
                 raise
@@ -55,10 +61,13 @@ def write(fd: int, parts: Sequence[bytes | bytearray | memoryview]) -> int:
     return os.writev(fd, parts)
 
 
-def _transfer(number: int, fd: int, buffer: bytearray | memoryview) -> int:
+def _transfer(number: object, fd: int, buffer: bytearray | memoryview) -> int:
     """Make the system call preadv2 or pwritev2 with RWF_NOWAIT."""
-    start = (ctypes.c_char * 0).from_buffer(buffer)
-    return libc.syscall(number, fd, _IOVEC.pack(ctypes.addressof(start), len(buffer)), 1, -1, 0, _RWF_NOWAIT)
+    vector = _IOVEC.pack(ctypes.addressof(_BufferStart.from_buffer(buffer)), len(buffer))
+    size: int = _syscall(number, fd, vector, _ONE_VECTOR, _NO_OFFSET, _OFFSET_HIGH_WORD, _FLAGS)
+    if size < 0:
+        raise libc.last_error()
+    return size
 
 
 def _lacks_nowait(error: OSError) -> bool:
