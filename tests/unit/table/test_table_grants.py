@@ -23,6 +23,7 @@ from appswitch.relay.dns.queries import DnsQueries
 from appswitch.table.outside import grant_writer
 from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.routes import Routes
+from appswitch.table.storage import with_prefix
 from appswitch.table.store import Table
 
 pytestmark = pytest.mark.security
@@ -68,6 +69,21 @@ def test_each_limit_evicts_the_least_recently_used(table, monkeypatch):
     assert [table.grants.has_evicted(program) for program in (1, 2)] == [True, False]
     writer.keep_only([2])
     assert table.grants.env.stat()["entries"] == 3
+
+
+def test_the_names_of_a_full_address_are_read_once_for_each_eviction(table, monkeypatch):
+    monkeypatch.setattr(grant_writer, "MAX_PER_ADDRESS", 128)
+    evictions = []
+    writer = GrantWriter(table.grants, evictions.append)
+    for number in range(128):
+        writer.add(1, f"old{number}", [A])
+    scans = Mock(wraps=with_prefix)
+    monkeypatch.setattr("appswitch.table.outside.grants.with_prefix", scans)
+    for number in range(12):
+        writer.add(1, f"new{number}", [A])
+    assert (evictions, scans.call_count) == ([4, 4, 4], 3)
+    kept = names(table, 1, A)
+    assert (len(kept), kept[0], kept[-1]) == (128, "new11", "old12")
 
 
 def test_a_grant_outdates_only_the_decisions_that_it_can_change(table):

@@ -80,12 +80,13 @@ class GrantWriter:
 
     def _insert(self, txn: Any, key: bytes) -> None:
         program, address = key[:PROGRAM_SIZE], key[:PREFIX_SIZE]
-        if self._counts[program] >= MAX_PER_ADDRESS and not self._has_room(txn, address):
-            self._evict(txn, address)
-        elif self._counts[program] >= MAX_PER_PROGRAM:
-            self._evict(txn, program)
+        if self._counts[program] >= MAX_PER_ADDRESS and self._room.get(address, 0) <= 0:
+            self._make_room_at(txn, address)
+        if self._counts[program] >= MAX_PER_PROGRAM:
+            self._evict(txn, self._grants.by_last_use(txn, program))
         elif not self._free:
-            self._evict(txn, self._counts.most_common(1)[0][0])
+            [(largest, _)] = self._counts.most_common(1)
+            self._evict(txn, self._grants.by_last_use(txn, largest))
         slot = self._free.pop()
         self._grants.use(slot)
         txn.put(key, slot.to_bytes(4))
@@ -94,18 +95,20 @@ class GrantWriter:
             self._room[address] -= 1
         self._changed.add(stamp_position(key))
 
-    def _has_room(self, txn: Any, address: bytes) -> bool:
-        """Return whether an address can have another name. Counting its names for each new one would be slow."""
-        if self._room.get(address, 0) <= 0:
-            self._room[address] = MAX_PER_ADDRESS - sum(1 for _ in entries(txn, address))
-        return self._room[address] > 0
+    def _make_room_at(self, txn: Any, address: bytes) -> None:
+        """Evict names of an address if it is full, and note how many more fit, so that they need no count."""
+        grants = self._grants.by_last_use(txn, address)
+        evicted = self._evict(txn, grants) if len(grants) >= MAX_PER_ADDRESS else 0
+        self._room[address] = MAX_PER_ADDRESS - len(grants) + evicted
 
-    def _evict(self, txn: Any, prefix: bytes) -> None:
-        grants = self._grants.by_last_use(txn, prefix)
+    def _evict(self, txn: Any, grants: Sequence[tuple[bytes, int]]) -> int:
+        """Remove the first of these grants, which belong to one program. Return how many those are."""
         count = len(grants) // _EVICTED_SHARE or 1
         self._remove(txn, grants[:count])
         self._on_evicted(count)
-        txn.put(EVICTED + prefix[:PROGRAM_SIZE], b"")
+        key, _ = grants[0]
+        txn.put(EVICTED + key[:PROGRAM_SIZE], b"")
+        return count
 
     def _remove(self, txn: Any, grants: Sequence[tuple[bytes, int]]) -> None:
         for key, slot in grants:
