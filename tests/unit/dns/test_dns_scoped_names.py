@@ -1,16 +1,21 @@
 """What a name means to a client when containers' names are scoped."""
 
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
+import dnslib
 import pytest
 
+from appswitch.dns import answers
 from appswitch.model.address import pack
 from appswitch.model.containers import engine_tags
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim, Identity, Tags
+from appswitch.relay.dns.views import NameViews
 from appswitch.table import names
 from appswitch.table.containers import name_precedence
 from appswitch.table.store import Table
@@ -108,3 +113,43 @@ def test_a_scoped_name_stands_for_its_short_one_only_if_the_owners_allow(table: 
     for user, found in ((0, 1), (70, 0)):
         enforce(table, owner("name = 'db'", f"user = {user}"))
         assert [len(names.matches(table, "db", *client)) for client in (web, HOST)] == [found, found]
+
+
+def asker_for(client: Client) -> Mock:
+    identity, container = client
+    return Mock(identity=identity, container=container, expected_names={}, aliases={})
+
+
+def is_forwarded(views: NameViews, asker: Mock, name: str, query_type: str = "A") -> bool:
+    query = bytes(dnslib.DNSRecord.question(name, query_type).pack())
+    return isinstance(views.decide(query, asker, over_tcp=False), answers.Forward)
+
+
+def test_the_queries_of_one_lookup_search_the_table_once(table: Table, monkeypatch: pytest.MonkeyPatch) -> None:
+    views = NameViews(names.TableDirectory(table), table, answers.decide)
+    asker = asker_for(HOST)
+    searches = Mock(wraps=names.matches)
+    monkeypatch.setattr(names, "matches", searches)
+    assert is_forwarded(views, asker, "example.org", "A")
+    assert is_forwarded(views, asker, "example.org", "AAAA")
+    assert searches.call_count == 1
+
+
+@pytest.mark.security
+def test_an_unknown_name_is_not_forwarded_once_the_table_has_it(table: Table) -> None:
+    views = NameViews(names.TableDirectory(table), table, answers.decide)
+    asker = asker_for(HOST)
+    assert is_forwarded(views, asker, "db")
+    start(table, "db", "shop")
+    assert not is_forwarded(views, asker, "db")
+
+
+@pytest.mark.security
+def test_a_name_is_unknown_only_to_one_program_with_its_current_tags(table: Table) -> None:
+    views = NameViews(names.TableDirectory(table), table, answers.decide)
+    start(table, "db.shop", "shop")
+    member = asker_for(start(table, "web.shop", "shop"))
+    stranger = asker_for(start(table, "web.blog", "blog"))
+    assert [is_forwarded(views, asker, "db") for asker in (stranger, member, stranger)] == [True, False, True]
+    stranger.identity = replace(stranger.identity, tags=member.identity.tags)
+    assert not is_forwarded(views, stranger, "db")

@@ -152,6 +152,7 @@ class DnsQueries:
 
     def forget(self, program: RelayProgram, *, is_last: bool) -> None:
         """Drop the state of a program that has ended. The grants go with the last one of its network namespace."""
+        self.views.forget()
         self._upstream.forget(program.id)
         self._filter.forget(program.id)
         self._hints.forget(program.id)

@@ -3,7 +3,7 @@
 import logging
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch.dns.answers import Decision, NameDirectory, WithAliases, WithExpectedNames
@@ -19,6 +19,8 @@ from appswitch.table.store import Table
 log = logging.getLogger("appswitch.relay")
 
 _UNKNOWN_ASKER = Identity(None, ANY, (), 0, named=False)
+#: The limit on names that a view remembers as unknown. At the limit, it forgets them all.
+_MAX_UNKNOWN = 64
 
 
 class NameViews:
@@ -29,10 +31,18 @@ class NameViews:
         self._table = table
         self._decide = decide
         self._log_limiter = LogLimiter()
+        #: The last asker's view, and the asker, its identity and the table's version for which that is valid.
+        self._last_view = directory
+        self._last_state: tuple[RelayProgram, Identity, int] | None = None
 
     def decide(self, message: bytes, asker: RelayProgram | None, over_tcp: bool) -> Decision:
         """Return what the table says to the asker's query."""
-        return self._decide(message, self._view(asker, self._find, with_reserved=True), over_tcp=over_tcp)
+        return self._decide(message, self._full_view(asker), over_tcp=over_tcp)
+
+    def forget(self) -> None:
+        """Drop the reference to the last asker. Call this when a program has ended."""
+        self._last_view = self._directory
+        self._last_state = None
 
     def decide_among(
         self, includes: Callable[[str], bool], message: bytes, asker: RelayProgram, over_tcp: bool
@@ -40,6 +50,15 @@ class NameViews:
         """Return what the table would say if it had no reserved names, and only those that `includes` accepts."""
         view = self._view(asker, lambda program, name: self._find(program, name) if includes(name) else None)
         return self._decide(message, view, over_tcp=over_tcp)
+
+    def _full_view(self, asker: RelayProgram | None) -> NameDirectory:
+        """Return the view with the reserved names. It is kept, because one lookup asks about a name several times."""
+        if asker is None or asker.identity is None:
+            return self._view(asker, self._find, with_reserved=True)
+        if (state := (asker, asker.identity, self._table.version())) != self._last_state:
+            self._last_view = self._view(asker, self._find, with_reserved=True)
+            self._last_state = state
+        return self._last_view
 
     def _view(
         self,
@@ -97,15 +116,23 @@ class _ScopedDirectory:
 class _WithReservedNames:
     """A directory in which the names of absent hosts and ended programs resolve too, so that no resolver looks outside.
 
-    Connections to their addresses are refused.
+    Connections to their addresses are refused. It remembers unknown names, so it is valid only until the table changes.
     """
 
     known: NameDirectory
     table: Table
     asker: RelayProgram | None
+    _unknown: set[str] = field(default_factory=set)
 
     def addresses(self, name: str) -> list[str] | None:
-        return self.known.addresses(name) or _reserved_addresses(self.table, self.asker, name)
+        if name in self._unknown:
+            return None
+        addresses = self.known.addresses(name) or _reserved_addresses(self.table, self.asker, name)
+        if addresses is None:
+            if len(self._unknown) >= _MAX_UNKNOWN:
+                self._unknown.clear()
+            self._unknown.add(name)
+        return addresses
 
     def names(self, address: str) -> list[str]:
         if known := self.known.names(address):
