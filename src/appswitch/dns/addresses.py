@@ -1,6 +1,6 @@
 """Reads which addresses a DNS answer gives to the name that was asked for, through any aliases (CNAME)."""
 
-from collections.abc import Sequence
+from functools import lru_cache
 
 from appswitch.dns import message as dns
 from appswitch.model.address import MAPPED
@@ -14,7 +14,8 @@ _TO_QUESTION = dns.pointer(dns.HEADER.size)
 _PLAIN = bytes(set(range(33, 127)) - set(b".\\"))
 
 
-def name_text(labels: Sequence[bytes]) -> str:
+@lru_cache(maxsize=16)  # each step of a query asks for its name
+def name_text(labels: dns.Labels) -> str:
     """Return a name in lower case. A dot in a label, and unprintable bytes, are escaped (RFC 1035, 5.1)."""
     if not b"".join(labels).translate(None, _PLAIN):
         return b".".join(labels).lower().decode()
@@ -26,7 +27,7 @@ def name_text(labels: Sequence[bytes]) -> str:
 def of_answer(answer: bytes) -> list[bytes]:
     """Return the addresses of the question's name. Records of unrelated names do not count. Raises MalformedDns."""
     _, _, questions, count, *_ = dns.HEADER.unpack_from(answer)
-    if dns.rcode(answer) != dns.NOERROR or questions != 1:
+    if dns.rcode(answer) != dns.NOERROR or questions != 1 or not count:
         return []
     aliases: dict[bytes, bytes] = {}
     addresses: dict[bytes, list[bytes]] = {}

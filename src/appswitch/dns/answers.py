@@ -123,6 +123,7 @@ class Ignore:
 
 _PRINTABLE = bytes(range(0x21, 0x7F))
 Decision = Reply | Forward | Ignore
+_FORWARD = Forward()
 
 
 def decide(
@@ -151,7 +152,7 @@ def decide(
     if parsed.edns is not None and parsed.edns.version != 0:
         return Reply(_build(parsed, _LocalAnswer(BADVERS), over_tcp))
     answer = _look_up(parsed, directory, domain, _network(virtual_range))
-    return Forward() if answer is None else Reply(_build(parsed, answer, over_tcp))
+    return _FORWARD if answer is None else Reply(_build(parsed, answer, over_tcp))
 
 
 def with_addresses(query: bytes, addresses: list[str], *, over_tcp: bool) -> bytes:
@@ -175,6 +176,11 @@ def _network(text: str) -> Network:
     return ipaddress.ip_network(text)
 
 
+@lru_cache(maxsize=8)
+def _labels_of(domain: str) -> Labels:
+    return tuple(domain.lower().encode("ascii").split(b".")) if domain else ()
+
+
 def _dotted_name(labels: Sequence[bytes]) -> str | None:
     """Return labels as a lower-case dotted name, or None if one has a character that none of our names can have."""
     joined = b".".join(labels).lower()
@@ -192,12 +198,13 @@ def _look_up(query: dns.Query, directory: NameDirectory, domain: str, virtual: N
     labels = query.labels
     if len(labels) > 1 and labels[0].lower() == SAME_NAME_LABEL:
         labels = labels[1:]
-    if labels[-1].lower() == b"localhost":
+    last_label = labels[-1].lower()
+    if last_label == b"localhost":
         return _existing_name(query, _address_records(["127.0.0.1", "::1"]), labels[-1:])
-    if labels[-1].lower() == b"arpa" and (reverse := _look_up_reverse(query, directory, domain, virtual)):
+    if last_label == b"arpa" and (reverse := _look_up_reverse(query, directory, domain, virtual)):
         return reverse
-    suffix = tuple(domain.lower().encode("ascii").split(b".")) if domain else ()
-    if suffix and tuple(label.lower() for label in labels[-len(suffix) :]) == suffix:
+    suffix = _labels_of(domain)
+    if suffix and tuple(map(bytes.lower, labels[-len(suffix) :])) == suffix:
         zone = labels[-len(suffix) :]
         if len(labels) == len(suffix):
             return _existing_name(query, (), zone)
@@ -219,7 +226,7 @@ def _look_up_name(
         owner = labels[-(listed.count(".") + 1) :]
         return _look_up_instances(query, name.split(".")[: -len(owner) - 1], listed, directory, domain, zone or owner)
     # An SRV name begins with one or two labels, `_tcp` or `_http._tcp`, before the program's name.
-    prefix_size = next((size for size in (1, 2) if size < len(labels) and labels[size - 1].lower() in _PROTOCOLS), 0)
+    prefix_size = _service_prefix_size(labels) if "_" in name else 0
     base = name.split(".", prefix_size)[-1]
     if prefix_size and (addresses := directory.addresses(base)) is not None:
         prefix, owner = labels[:prefix_size], labels[prefix_size:]
@@ -230,6 +237,10 @@ def _look_up_name(
     # but musl ends its search at a name without data, and would miss the host's `prod`. An intermediate resolver that
     # concludes that `db.prod` is missing as well does so only for TTL seconds.
     return None
+
+
+def _service_prefix_size(labels: Labels) -> int:
+    return next((size for size in (1, 2) if size < len(labels) and labels[size - 1].lower() in _PROTOCOLS), 0)
 
 
 def _look_up_service(
@@ -364,7 +375,7 @@ def _build(query: dns.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
         apex = dns.pointer(dns.HEADER.size + sum(1 + len(label) for label in before_zone))
     question = dns.name(query.labels) + query.qtype.to_bytes(2, "big") + query.qclass.to_bytes(2, "big")
     owner = dns.pointer(dns.HEADER.size)
-    limit = dns.MAX_SIZE if over_tcp else replace(query, max_size=_MAX_UDP_SIZE).size
+    limit = dns.MAX_SIZE if over_tcp else query._replace(max_size=_MAX_UDP_SIZE).size
     records = answer.records[: limit // 16 + 1]  # a record takes at least 16 bytes
     answers = [dns.record(owner, kind, TTL, _record_data(kind, value, apex)) for kind, value in records]
     authority = [] if answers or zone is None else [dns.record(apex, dns.SOA, TTL, _record_data(dns.SOA, None, apex))]

@@ -38,7 +38,8 @@ TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failu
 _RETRY_RCODES = (dns.FORMERR, dns.SERVFAIL, dns.NOTIMP, dns.REFUSED)
 
 
-@dataclass(frozen=True, slots=True)
+# The records of this file are not frozen, because each query makes several, and that would triple their cost.
+@dataclass(slots=True)
 class Send:
     """Send `wire` to `server` from a new socket. Pass responses to `on_response` with this attempt's number."""
 
@@ -49,7 +50,7 @@ class Send:
     owner: Hashable = None  # of the client that asked first
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Resend:
     """Send `wire` again on the attempt's UDP socket."""
 
@@ -57,14 +58,14 @@ class Resend:
     wire: bytes
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Abandon:
     """Close the attempt's socket."""
 
     attempt: int
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Deliver:
     """Give `message` to `client` as its answer, and increment the named `counter`, if any."""
 
@@ -76,7 +77,7 @@ class Deliver:
 Effect = Send | Resend | Abandon | Deliver
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Client:
     """A waiting client. `raw` is its query's bytes, and `client` is the caller's handle, as in `Deliver`."""
 
@@ -123,7 +124,7 @@ class _Inquiry:
             self.next_attempt_at = max(self.next_attempt_at, self.started_at + self.timeout)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Attempt:
     inquiry: _Inquiry
     server: Server
@@ -165,7 +166,7 @@ class Inquiries:
         """Handle a client's well-formed query. `over_tcp` means that the client accepts an answer of any size."""
         query = dns.parse_query(raw)
         if conf.any_size:
-            query = replace(query, max_size=dns.MAX_SIZE)
+            query = query._replace(max_size=dns.MAX_SIZE)
         key = upstream.key_of(query, raw)
         if (cached := self.cache.get(key, now)) is not None:
             answer, age = cached

@@ -7,12 +7,13 @@ pointer. A query needs none, because its question is the first name. upstream.py
 import struct
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
 HEADER = struct.Struct("!6H")
 _FIELDS = struct.Struct("!HHIH")  # of a record, after its name: type, class, TTL, data length
+_TYPE_AND_CLASS = struct.Struct("!HH")  # of a question, after its name
+_END_OF_LONGEST_NAME = HEADER.size + 255
 MAX_SIZE = 65535  # bytes; the limit of the length prefix of DNS over TCP
 CLASSIC_UDP_SIZE = 512  # bytes of a UDP message without EDNS0 (RFC 1035, 4.2.1)
 EDNS_SIZE = 1232  # bytes that we send and announce; fits every IPv6 path without fragments (RFC 9715)
@@ -32,8 +33,7 @@ class MalformedDns(ValueError):
     """A DNS message cannot be parsed."""
 
 
-@dataclass(frozen=True, slots=True)
-class Edns:
+class Edns(NamedTuple):
     """A query's OPT record (RFC 6891): the UDP size that its sender accepts, the version, and the DNSSEC OK bit."""
 
     size: int
@@ -41,8 +41,7 @@ class Edns:
     dnssec_ok: bool
 
 
-@dataclass(frozen=True, slots=True)
-class Query:
+class Query(NamedTuple):
     """A query with one question. `labels` keep their case and omit the root; `end` is the offset after the question."""
 
     id: int
@@ -80,11 +79,12 @@ class Question(NamedTuple):
     end: int  # the offset after it
 
 
+@lru_cache(maxsize=16)  # a forwarded query and its answer are read many times
 def question(message: bytes) -> Question:
     """Return the first question. Raises MalformedDns if it cannot be read."""
-    # A forwarded query and its answer are read many times. Unless a label has a zero, the first one ends the name.
+    # A query and its answer share that section. Unless a label has a zero, the first one ends the name.
     try:
-        return _cached_question(bytes(message[HEADER.size : message.find(0, HEADER.size, HEADER.size + 255) + 5]))
+        return _cached_question(message[HEADER.size : message.find(0, HEADER.size, _END_OF_LONGEST_NAME) + 5])
     except MalformedDns:
         return _parse_question(message)
 
@@ -97,23 +97,21 @@ def _cached_question(section: bytes) -> Question:
 def _parse_question(message: bytes) -> Question:
     labels: list[bytes] = []
     offset = HEADER.size
-    while True:
-        if offset >= len(message):
-            raise MalformedDns("the question's name has no end")
-        length = message[offset]
-        offset += 1
-        if length == 0:
-            break
-        if length > 63:
-            raise MalformedDns("the question's name holds a pointer or an unknown kind of label")
-        labels.append(message[offset : offset + length])
-        offset += length
-        if offset - HEADER.size >= 255:
-            raise MalformedDns("the question's name is longer than 255 octets")
-    if offset + 4 > len(message):
-        raise MalformedDns("the question is cut off")
-    qtype, qclass = struct.unpack_from("!HH", message, offset)
-    return Question(tuple(labels), qtype, qclass, offset + 4)
+    try:
+        while length := message[offset]:
+            if length > 63:
+                raise MalformedDns("the question's name holds a pointer or an unknown kind of label")
+            start = offset + 1
+            offset = start + length
+            if offset >= _END_OF_LONGEST_NAME:
+                raise MalformedDns("the question's name is longer than 255 octets")
+            labels.append(message[start:offset])
+        qtype, qclass = _TYPE_AND_CLASS.unpack_from(message, offset + 1)
+    except IndexError:
+        raise MalformedDns("the question's name has no end") from None
+    except struct.error:
+        raise MalformedDns("the question is cut off") from None
+    return Question(tuple(labels), qtype, qclass, offset + 1 + _TYPE_AND_CLASS.size)
 
 
 def skip_name(message: bytes, offset: int) -> int:
@@ -197,7 +195,8 @@ def parse_query(message: bytes) -> Query:
     if questions != 1:
         raise MalformedDns(f"{questions} questions")
     labels, qtype, qclass, end = question(message)
-    edns = _edns(message, end, answers + authority + additional, additional)
+    count = answers + authority + additional
+    edns = _edns(message, end, count, additional) if count else None
     return Query(ident, flags, labels, qtype, qclass, end, edns)
 
 
@@ -241,9 +240,9 @@ def answers_query(answer: bytes, query: bytes) -> bool:
     """
     if len(answer) < HEADER.size:
         return False
-    ident, flags, questions, *_ = HEADER.unpack_from(answer)
-    asked_id, asked_flags, *_ = HEADER.unpack_from(query)
-    if ident != asked_id or not flags & QR or opcode(flags) != opcode(asked_flags):
+    ident, flags, questions, _, _, _ = HEADER.unpack_from(answer)
+    asked_id, asked_flags, _, _, _, _ = HEADER.unpack_from(query)
+    if ident != asked_id or not flags & QR or (flags ^ asked_flags) & _OPCODE:
         return False
     if questions != 1:
         return questions == 0 and rcode(answer) != NOERROR

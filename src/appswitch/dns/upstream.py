@@ -7,6 +7,8 @@ the extra records of one answer are never used for another question. The caller 
 
 from collections.abc import Hashable
 from dataclasses import dataclass
+from functools import lru_cache
+from typing import NamedTuple
 
 from appswitch.dns import message as dns
 from appswitch.dns import round_robin
@@ -22,6 +24,7 @@ _INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 
 _MIN_SOA_SIZE = 22  # bytes of data: two empty names and five numbers, of which the last limits negative caching
 
 
+@lru_cache(maxsize=8)  # it is needed to ask the cache, and to store and reuse the answer
 def key_of(query: dns.Query, raw: bytes) -> Hashable:
     """Return the cache key of a query: its name, type, class, and the flags that affect the answer."""
     edns = None if query.edns is None else (query.edns.dnssec_ok, max(query.size, dns.EDNS_SIZE))
@@ -36,8 +39,7 @@ def question(query: dns.Query, raw: bytes, ident: int) -> bytes:
     return header + raw[dns.HEADER.size : query.end] + extra
 
 
-@dataclass(frozen=True, slots=True)
-class UpstreamAnswer:
+class UpstreamAnswer(NamedTuple):
     """An upstream's answer: its message, the offsets of its TTLs, and the seconds for which it may be cached."""
 
     message: bytes

@@ -24,7 +24,7 @@ def test_an_alias_of_a_malformed_name_grants_nothing(target: bytes) -> None:
 
 
 def test_a_dot_inside_a_label_does_not_pass_for_a_subdomain() -> None:
-    assert addresses.name_text([b"A.example", b"test\x1b"]) == r"a\046example.test\027"
+    assert addresses.name_text((b"A.example", b"test\x1b")) == r"a\046example.test\027"
 
 
 def test_nothing_answers_a_query_whose_question_is_cut_off() -> None:

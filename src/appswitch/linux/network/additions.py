@@ -7,6 +7,7 @@ those of iptables-legacy, and IPsec policies are noticed only together with a de
 import errno
 import json
 import os
+import select
 import socket
 from contextlib import ExitStack, suppress
 from typing import NamedTuple
@@ -64,6 +65,9 @@ class AdditionsWatch:
         self._is_container = is_container
         #: These become readable at a change.
         self.fds = other_namespace.call_beside(beside.fileno(), self._subscribe).fds
+        self._poll = select.poll()
+        for fd in self.fds:
+            self._poll.register(fd, select.POLLIN)
         #: None if the namespace must be read again.
         self.known: Additions | None = None
         self._route_socket: socket.socket | None = None
@@ -76,7 +80,7 @@ class AdditionsWatch:
 
     def take_reports(self) -> None:
         """Empty the `fds`, and forget what is `known` if they have reported a change."""
-        for fd in self.fds:
+        for fd, _events in self._poll.poll(0):
             for _ in range(_MAX_REPORTS):
                 if not _has_reported(fd):
                     break

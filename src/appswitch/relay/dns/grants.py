@@ -6,7 +6,6 @@ Programs without an allow list get grants too, because a later policy may name w
 import logging
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from functools import lru_cache, partial
 
 from appswitch.dns import addresses
@@ -76,9 +75,11 @@ def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
 
 
 def _addresses_to_grant(name: str, answer: bytes) -> list[bytes]:
-    with suppress(dns.MalformedDns):
-        return addresses.of_answer(answer) if domains.is_name(name) else []
-    return []
+    try:
+        found = addresses.of_answer(answer)
+    except dns.MalformedDns:
+        return []
+    return found if found and domains.is_name(name) else []
 
 
 @lru_cache(maxsize=64)

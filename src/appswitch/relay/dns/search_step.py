@@ -1,7 +1,7 @@
 """Keeps a search that has met one of our names from going on to the host's search domains (`dns/search_end.py`)."""
 
-from collections.abc import Callable, Hashable
-from functools import partial
+from collections.abc import Callable, Hashable, Sequence
+from functools import lru_cache, partial
 
 from appswitch.dns import aliases, search_end
 from appswitch.dns import message as dns
@@ -27,14 +27,15 @@ class SearchEnd:
         """Take a query of a search that has passed one of our names, or change it for the later steps."""
         asker = query.asker
         search = asker.container.search_domains if asker and asker.container else self._resolver_file.search
-        if not (outside := outside_domains(search)):
+        outside, is_marked = _read_search_list(tuple(search))
+        if not outside:
             return None
         try:
             dns.parse_query(query.message)
         except dns.MalformedDns:
             return None
         has_engine_file = asker is not None and asker.has_engine_names
-        if not has_engine_file and has_markers(search):
+        if not has_engine_file and is_marked:
             return self._follow_markers(query, outside)
         # With the switch's file, a search for a bare name comes to our domain before the host's.
         if isinstance(query.from_table, Reply) and (has_engine_file or query.name.endswith(f".{DOMAIN}")):
@@ -44,14 +45,14 @@ class SearchEnd:
             query.deliver = partial(_deliver_without_stranger, query.message, query.deliver)
         return None
 
-    def _may_follow_our_name(self, query: ProgramQuery, outside: list[str]) -> bool:
+    def _may_follow_our_name(self, query: ProgramQuery, outside: Sequence[str]) -> bool:
         """Return whether a search for an address that one of our names lacks would lead to this query."""
         if isinstance(query.from_table, Reply) or dns.question(query.message).qtype not in (dns.A, dns.AAAA):
             return False
         shorts = search_end.short_names(query.name, outside)
         return any(self._empty_answer_code(query, short) is not None for short in shorts)
 
-    def _follow_markers(self, query: ProgramQuery, outside: list[str]) -> Action | None:
+    def _follow_markers(self, query: ProgramQuery, outside: Sequence[str]) -> Action | None:
         name = query.name
         if (short := name.removesuffix(f".{FIRST_MARKER}")) != name:
             if self._empty_answer_code(query, short) == dns.NOERROR:
@@ -95,6 +96,12 @@ class SearchEnd:
         _, _, _, records, *_ = dns.HEADER.unpack_from(decision.message)
         code = dns.rcode(decision.message)
         return code if code in (dns.NOERROR, dns.NXDOMAIN) and not records else None
+
+
+@lru_cache(maxsize=64)
+def _read_search_list(search: tuple[str, ...]) -> tuple[Sequence[str], bool]:
+    """Return the outside domains of a search list, and whether the switch's file puts the markers before them."""
+    return outside_domains(search), has_markers(search)
 
 
 def _deliver_uncached(deliver: Deliver, answer: bytes | None) -> None:
