@@ -10,7 +10,7 @@ can be found in batches (`reclaiming.py`). This module does no I/O.
 from collections import Counter, defaultdict
 from collections.abc import Callable, Hashable
 from dataclasses import dataclass, field
-from itertools import islice
+from itertools import islice, starmap
 from math import inf
 from operator import attrgetter
 from random import Random
@@ -232,9 +232,15 @@ class FlowTable:
 
     def is_closed(self, flow: UdpFlow) -> bool:
         """Return whether a flow is only a cached denial, or one of its ends is a closed socket of this host."""
-        ends = (flow.keys[:1], flow.keys[1:]) if flow.has_reply_hop else (flow.keys,)
+        if flow.expires_at != inf:
+            return True
+        if flow.has_reply_hop:
+            return not (self._has_socket(flow.keys[:1]) and self._has_socket(flow.keys[1:]))
+        return not self._has_socket(flow.keys)
+
+    def _has_socket(self, end: list[tuple[Owner, Key]]) -> bool:
         # A container has a key for each of its addresses, and its socket may be bound to only one.
-        return flow.expires_at != inf or not all(any(self._is_open(*key) for key in end) for end in ends)
+        return any(starmap(self._is_open, end))
 
     def evict(self, group: Hashable, flows: list[UdpFlow], count: int, now: float) -> None:
         """Evict `count` of these flows of a group: the doubtful ones first, then the least recently used.
