@@ -22,7 +22,7 @@ Seconds = Annotated[float, (0, 10**12)]
 PositiveInt32 = Annotated[int, (1, 2**31 - 1)]
 
 
-# Queries. The switch answers each in a forked process.
+# Queries. The switch answers each in a forked process, unless it is small.
 
 
 class GetStatus(ControlRequest, op="status"): ...

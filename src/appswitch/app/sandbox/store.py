@@ -143,7 +143,7 @@ class ConfinementStore:
 
     def _files(self, folder: Path) -> list[Path]:
         """Return the files that confine a folder. The one that applies comes first: by identity, then the newest."""
-        return self._named(_file_names(folder))
+        return self._named(_file_names(folder)) if any(map(os.path.isdir, self._directories)) else []
 
     def _named(self, names: Sequence[str]) -> list[Path]:
         """Return the existing files of these names, in that order, and the newest of each name first."""

@@ -47,6 +47,22 @@ class Dispatcher:
         """Add a forked handler that reads the table."""
         self.on(kind, lambda client, request: self.run_query(client, request, answer))
 
+    def small_query[R: ControlRequest](
+        self, kind: type[R], answer: Callable[[View, Table, R], object], is_small: Callable[[R], bool]
+    ) -> None:
+        """Like `query`, but answer the owner's small requests at once. A fork would take ten times as long."""
+
+        def read(request: R, view: View) -> object:
+            with closing(Table(view.run_dir.table)) as table:
+                return answer(view, table, request)
+
+        def handle(client: ControlClient, request: R) -> None:
+            is_quick = client.is_owner_or_root and is_small(request)
+            if not (is_quick and self._processes.answer_at_once(client, request, partial(read, request))):
+                self.run_query(client, request, answer)
+
+        self.on(kind, handle)
+
     def run_query[R: ControlRequest](
         self, client: ControlClient, request: R, answer: Callable[[View, Table, R], object]
     ) -> None:

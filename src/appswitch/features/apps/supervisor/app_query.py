@@ -26,9 +26,14 @@ from appswitch.switch.registry import ProgramEntry
 from appswitch.table.own_ports import BOUND
 from appswitch.table.store import Table
 
-_MAX_NAMES = 2000
+_MAX_NAMES, _MAX_NAMES_OF_SMALL = 2000, 16
 #: The number of words that describe a command of `app run`.
 _SHOWN_WORDS = 8
+
+
+def is_small(request: GetApp) -> bool:
+    """Return whether a request is about one ordinary copy, as those of its runner and of its commands are."""
+    return len(request.names) <= _MAX_NAMES_OF_SMALL
 
 
 def application(view: View, table: Table, request: GetApp) -> Row:

@@ -44,7 +44,7 @@ class Applications(SupervisorExtension):
         dispatcher.on(requests.ReportCheckouts, self._focus.report_checkouts)
         dispatcher.forked(requests.ForgetPorts, app_query.forget_ports)
         dispatcher.forked(requests.CheckNamespace, app_query.is_unconfined)
-        dispatcher.query(requests.GetApp, app_query.application)
+        dispatcher.small_query(requests.GetApp, app_query.application, app_query.is_small)
 
     def start(self, *, is_takeover: bool) -> None:
         self._focus.open()

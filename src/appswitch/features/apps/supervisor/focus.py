@@ -114,7 +114,8 @@ class Focus:
         reported = list(request.applications.items())[-MAX_REMEMBERED:]
         applications = {check_name(name): application[:_MAX_NAME_LENGTH] for name, application in reported}
         self._state.remember_applications(client.uid, applications)
-        self.update()
+        if self._state.document() != self._stored:  # each command that starts a program reports them again
+            self.update()
         self._context.control.reply(client, {"ok": True})
 
     def report_checkouts(self, client: ControlClient, request: ReportCheckouts) -> None:

@@ -27,6 +27,7 @@ log = logging.getLogger("appswitch.supervisor")
 #: The sandboxes of one user count as one other user.
 #: A client that does not read its reply holds a slot for `CLIENT_TIMEOUT` seconds.
 _MAX_QUERIES, _MAX_OF_OTHER_USERS, _MAX_PER_USER = 8, 6, 2
+_MAX_IMMEDIATE_REPLY = 32 << 10
 
 Answer = Callable[[View], object]
 
@@ -54,6 +55,15 @@ class QueryProcesses:
             raise SwitchError(f"the switch cannot start a process for the answer ({error}): try again") from None
         self._control.drop(client)
         self._running[client.account] += 1
+
+    def answer_at_once(self, client: ControlClient, request: ControlRequest, answer: Answer) -> bool:
+        """Answer in this process. Return False, and send nothing, if the reply might not fit into the socket."""
+        data = _reply(replace(self._view(), caller_uid=client.uid), request, answer)
+        if len(data) > _MAX_IMMEDIATE_REPLY:
+            return False
+        self._control.send(client, data)
+        self._control.drop(client)
+        return True
 
     def _has_slot(self, account: int) -> bool:
         running = self._running
