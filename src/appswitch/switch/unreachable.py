@@ -44,17 +44,26 @@ def stop(switch: UnreachableSwitch) -> None:
 
 
 def _inspect(pid: int) -> UnreachableSwitch | None:
-    for link in procfs.links(pid).values():
-        lock = link.removesuffix(procfs.DELETED)
-        if os.path.isabs(lock) and lock == (run_dir := RunDir(os.path.dirname(lock))).lock:
-            break
-    else:
+    if (link := _link_to_lock(pid)) is None:
+        return None
+    run_dir, holds_lock = RunDir(os.path.dirname(link)), not link.endswith(procfs.DELETED)
+    if holds_lock and os.path.exists(f"/proc/{pid}/root{run_dir.control}"):
         return None
     sockets = wrapped.held_sockets(pid)
-    holds_lock = link == lock
     if holds_lock:  # a switch that is starting has no control socket either, but has not bound one
         bound = (path for inode, path in proc_net.unix_paths().items() if inode in sockets)
         if run_dir.control not in bound or os.path.exists(f"/proc/{pid}/root{run_dir.control}"):
             return None
     ports = frozenset(port for inode, port in proc_net.tcp_listeners().items() if inode in sockets)
     return UnreachableSwitch(pid, run_dir, ports, holds_lock)
+
+
+def _link_to_lock(pid: int) -> str | None:
+    """Return what a keeper's descriptor of its lock leads to. That is one of the first among thousands."""
+    for fd in procfs.descriptors(pid):
+        with suppress(FileNotFoundError):  # it has just been closed
+            link = os.readlink(f"/proc/{pid}/fd/{fd}")
+            lock = link.removesuffix(procfs.DELETED)
+            if os.path.isabs(lock) and lock == RunDir(os.path.dirname(lock)).lock:
+                return link
+    return None

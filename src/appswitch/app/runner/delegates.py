@@ -82,6 +82,8 @@ def _serve(sock: socket.socket, *, admits_programs: bool) -> None:
             outcome = _carry_out(arguments)
             fcntl.fcntl(sock, fcntl.F_SETFL, 0)
         sock.sendall(marshal.dumps(outcome))
+        if isinstance(outcome, tuple):  # the program need not wait until this process has freed its memory
+            sock.shutdown(socket.SHUT_WR)
 
 
 def _take_over(sock: socket.socket, fds: list[int], variables: dict[bytes, bytes], umask: int) -> None:

@@ -39,8 +39,8 @@ _IGNORED_BY_DEFAULT = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGC
 def read_text(path: str) -> str:
     """Return the content of a file, or "" if it cannot be read."""
     try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read()
+        with open(path, "rb", buffering=0) as file:  # text mode would double the time of a scan of all processes
+            return file.read().decode(errors="replace")
     except OSError:
         return ""
 
