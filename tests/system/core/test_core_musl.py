@@ -45,7 +45,7 @@ def test_the_launcher_and_the_runtime_build(compiler: list[str]) -> None:
 
 def test_musl_has_the_functions_that_python_code_calls(compiler: list[str]) -> None:
     names = {"".join(match) for path in ROOT.glob("src/**/*.py") for match in FUNCTION.findall(path.read_text())}
-    assert {"unshare", "signalfd", "epoll_ctl"} <= names
+    assert {"capset", "signalfd", "epoll_ctl"} <= names
     required = [f"-Wl,--require-defined={name}" for name in names - NOT_NEEDED]
     subprocess.run([*compiler, "-static", *required, "-xc", "-"], input=b"int main(void) {}", check=True)
 
