@@ -33,5 +33,6 @@ bool handle_getpeername(struct call *);
 
 /* pass_through.c */
 bool pass_socket(const struct call *, int sock);
+bool pass_connect(const struct call *, int sock, const union address *to, size_t size);
 bool pass_through(struct call *);
 bool pass_outside_option(struct call *);

@@ -19,11 +19,12 @@ static bool is_ip_address(const union address *address, size_t size)
     return (family == AF_INET && size >= sizeof address->v4) || (family == AF_INET6 && size >= sizeof address->v6);
 }
 
+/* Return whether the caller's TCP socket is unbound, of its own namespace, and has not tried to connect before. */
 static bool is_new_socket(const struct attempt *attempt)
 {
     union address own;
     int sock = attempt->sock;
-    if (!is_own_socket(attempt->call->program, sock) || int_option(sock, SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP)
+    if (!is_own_socket(attempt->call->program, sock))
         return false;
     checked(getsockname(sock, &own.any, &(socklen_t){sizeof own}));
     if (own.any.sa_family != attempt->family || own.v4.sin_port)
@@ -105,7 +106,11 @@ bool handle_connect(struct call *call)
         return false;
     if (address.any.sa_family == AF_UNIX)
         return connect_unix_socket(call, &address, size);
-    if (!is_ip_address(&address, size) || ntohs(address.v4.sin_port) == DNS_PORT || may_restrict_itself(call))
+    if (!is_ip_address(&address, size))
+        return false;
+    if (ntohs(address.v4.sin_port) == DNS_PORT)
+        return pass_connect(call, caller_copy(call, INT_ARGUMENT(call, 0)), &address, size);
+    if (may_restrict_itself(call))
         return false;
     struct attempt attempt = {
         .call = call,
@@ -127,6 +132,8 @@ bool handle_connect(struct call *call)
         bool is_of_host = kind == REMOTE || kind == EGRESS || kind == KERNEL;
         return is_of_host ? handshake_connect_again(&attempt, end) : confirm(&attempt, end);
     }
+    if (int_option(attempt.sock, SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP)
+        return pass_connect(call, attempt.sock, &address, size);
     if (!is_new_socket(&attempt) || memory_is_short())
         return false;
     attempt.reach = decide(&attempt);

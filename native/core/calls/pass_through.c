@@ -39,6 +39,12 @@ static int kind_of(int sock)
     return family == AF_NETLINK ? NETLINK : family == AF_UNIX ? LOCAL : 0;
 }
 
+/* Return whether a socket is of the program's own namespace, and of a kind for which the call needs no handling. */
+static bool is_passing(const struct call *call, int sock)
+{
+    return kind_of(sock) & passing_kinds(call->raw.data.nr) && is_own_socket(call->program, sock);
+}
+
 /* Return whether an address is local or in the default range of virtual IPs, as the resolver's is. */
 static bool is_usually_internal(const union address *to)
 {
@@ -49,17 +55,14 @@ static bool is_usually_internal(const union address *to)
 }
 
 /* Return whether the host may have no route for a UDP connect(), which trap/calls/host_route.py then decides. */
-static bool may_lack_route(const struct call *call)
+static bool may_lack_route(const union address *to, size_t size)
 {
-    union address to = {0};
-    size_t size = (size_t)INT_ARGUMENT(call, 2);
-    if (size > sizeof to || !caller_read(call, ARGUMENT(call, 1), &to, size) ||
-        (to.any.sa_family != AF_INET && to.any.sa_family != AF_INET6) || is_usually_internal(&to))
+    if ((to->any.sa_family != AF_INET && to->any.sa_family != AF_INET6) || is_usually_internal(to))
         return false;
-    int probe = socket(to.any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    int probe = socket(to->any.sa_family, SOCK_DGRAM | SOCK_CLOEXEC, 0);
     if (probe < 0)
         return true;
-    bool has_route = !connect(probe, &to.any, (socklen_t)size);
+    bool has_route = !connect(probe, &to->any, (socklen_t)size);
     close(probe);
     return !has_route;
 }
@@ -82,10 +85,16 @@ static bool may_report_hostname(const struct call *call)
 /* Let the call continue if it needs no handling. `sock` is our copy of its socket. */
 bool pass_socket(const struct call *call, int sock)
 {
-    if (!(kind_of(sock) & passing_kinds(call->raw.data.nr)) || !is_own_socket(call->program, sock))
+    if (!is_passing(call, sock) || sets_fragment_option(call) || may_report_hostname(call))
         return false;
-    if (sets_fragment_option(call) || may_report_hostname(call) ||
-        (call->raw.data.nr == SYS_connect && may_lack_route(call)))
+    call_continue(call);
+    return true;
+}
+
+/* Do the same for a connect() whose address has been read. */
+bool pass_connect(const struct call *call, int sock, const union address *to, size_t size)
+{
+    if (!is_passing(call, sock) || may_lack_route(to, size))
         return false;
     call_continue(call);
     return true;
@@ -93,7 +102,14 @@ bool pass_socket(const struct call *call, int sock)
 
 bool pass_through(struct call *call)
 {
-    return passing_kinds(call->raw.data.nr) && pass_socket(call, caller_copy(call, INT_ARGUMENT(call, 0)));
+    if (!passing_kinds(call->raw.data.nr))
+        return false;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    union address to = {0};
+    size_t size = (size_t)INT_ARGUMENT(call, 2);
+    if (call->raw.data.nr == SYS_connect && size <= sizeof to && caller_read(call, ARGUMENT(call, 1), &to, size))
+        return pass_connect(call, sock, &to, size);
+    return pass_socket(call, sock);
 }
 
 /* Return whether an option affects only its socket. Those from 64 on include the firewall's (trap/calls/options.py). */
@@ -111,8 +127,9 @@ bool pass_outside_option(struct call *call)
     if ((number != SYS_getsockopt && number != SYS_setsockopt) ||
         !is_plain_option(INT_ARGUMENT(call, 1), INT_ARGUMENT(call, 2)))
         return false;
-    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
-    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    Object cookie;
+    caller_copy_socket(call, &cookie);
+    Object end = lookup(core.ends_by_cookie, cookie);
     if (!end || GET_INT(end, kind) != EGRESS || contains(FINAL(GET(core.worker, background)), cookie))
         return false;
     call_continue(call);

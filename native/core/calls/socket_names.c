@@ -3,12 +3,12 @@
 
 enum { BOUND = 4 }; /* a bit of SocketRecord.binding */
 
-/* Duplicate the descriptor in the call's first argument. If it is not open, answer with EBADF and return -1.
+/* Do what caller_copy_socket() does. If the descriptor is not open, answer with EBADF and return -1.
  * Programs such as uWSGI search for their sockets by trying every number up to the limit of open files.
  */
-static int copy_or_answer(const struct call *call)
+static int copy_or_answer(const struct call *call, Object *cookie)
 {
-    int copy = caller_copy_if_open(call, INT_ARGUMENT(call, 0));
+    int copy = caller_copy_socket_if_open(call, cookie);
     if (copy < 0)
         call_answer(call, EBADF);
     return copy;
@@ -38,10 +38,11 @@ static Object bound_name(const struct call *call, Object name)
 
 bool handle_getsockname(struct call *call)
 {
-    int sock = copy_or_answer(call);
+    Object cookie;
+    int sock = copy_or_answer(call, &cookie);
     if (sock < 0)
         return true;
-    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    Object end = lookup(core.ends_by_cookie, cookie);
     if (end) {
         bool is_bound = IS(end, server) || GET_INT(end, binding) & BOUND;
         return answer_with_name(call, sock, end, is_bound ? bound_name(call, GET(end, local)) : GET(end, local));
@@ -56,10 +57,11 @@ bool handle_getsockname(struct call *call)
 
 bool handle_getpeername(struct call *call)
 {
-    int sock = copy_or_answer(call);
+    Object cookie;
+    int sock = copy_or_answer(call, &cookie);
     if (sock < 0)
         return true;
-    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    Object end = lookup(core.ends_by_cookie, cookie);
     if (!end)
         return pass_socket(call, sock);
     if (IS(end, closed) || IS(end, substitute_port) || contains(FINAL(GET(core.worker, connecting)), cookie))

@@ -91,20 +91,22 @@ int caller_copy_epoll(const struct call *call, int number)
 /* Duplicate one of the caller's descriptors. Raises if it is not open. */
 int caller_copy(const struct call *call, int number) { return copy_descriptor(call, number, false, &(uint64_t){0}); }
 
-/* Duplicate the socket in the call's first argument, and set its cookie. Raises if that is no open socket. */
-int caller_copy_socket(const struct call *call, Object *cookie)
+static int copy_socket(const struct call *call, bool may_be_closed, Object *cookie)
 {
     uint64_t known = 0;
-    int copy = copy_descriptor(call, INT_ARGUMENT(call, 0), false, &known);
-    *cookie = known ? unsigned_integer(known) : cookie_of(copy);
+    int copy = copy_descriptor(call, INT_ARGUMENT(call, 0), may_be_closed, &known);
+    if (copy < 0)
+        *cookie = NULL;
+    else
+        *cookie = known ? unsigned_integer(known) : cookie_of(copy);
     return copy;
 }
 
-/* Duplicate one of the caller's descriptors. Return -1 if it is not open. */
-int caller_copy_if_open(const struct call *call, int number)
-{
-    return copy_descriptor(call, number, true, &(uint64_t){0});
-}
+/* Duplicate the socket in the call's first argument, and set its cookie. Raises if that is no open socket. */
+int caller_copy_socket(const struct call *call, Object *cookie) { return copy_socket(call, false, cookie); }
+
+/* Do the same, but return -1 if the descriptor is not open. */
+int caller_copy_socket_if_open(const struct call *call, Object *cookie) { return copy_socket(call, true, cookie); }
 
 /* Return the caller's process if that is known and has the same descriptors, or else the thread. Threads thus share the
  * cached files, which a program such as Go's would otherwise need for each pair of a thread and a number.
