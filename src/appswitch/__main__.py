@@ -64,9 +64,9 @@ def _ignore_python_variables() -> None:
 
     if not interpreter.is_affected_by(os.environb):
         return
-    from appswitch.linux.process import inherited
+    from appswitch.linux.process import own_environment
 
-    if interpreter.is_affected_by(environment := inherited.environment()):  # a runner's fork has a part's variables
+    if interpreter.is_affected_by(environment := own_environment.read()):  # a runner's fork has a part's variables
         arguments = sys.argv[1:]
         entry = sys.orig_argv[1 : len(sys.orig_argv) - len(arguments)]
         os.execve(sys.executable, interpreter.command(entry, arguments), environment)

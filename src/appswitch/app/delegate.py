@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 _is_active = False
 
 
-class Declined(BaseException):
+class CommandDeclined(BaseException):
     """The command must begin again in its own process. Nothing may have been changed yet."""
 
 
@@ -29,6 +29,6 @@ def is_active() -> bool:
 
 
 def decline() -> None:
-    """Raise Declined in a delegate, and do nothing in a command's own process."""
+    """Raise CommandDeclined in a delegate, and do nothing in a command's own process."""
     if _is_active:
-        raise Declined
+        raise CommandDeclined

@@ -19,6 +19,7 @@ import zlib
 lazy from collections.abc import Sequence
 
 from appswitch.launch import execution
+from appswitch.linux.process import own_environment
 
 GREETING = b"+"
 #: Seconds to wait for a runner that is busy or suspended.
@@ -101,10 +102,8 @@ def _connect() -> _socket.socket | None:
 
 
 def _send_request(sock: _socket.socket, arguments: Sequence[str]) -> None:
-    with open("/proc/self/environ", "rb") as file:  # this lacks what Python has set for itself
-        variables = dict(entry.partition(b"=")[::2] for entry in file.read().split(b"\0")[:-1])
     os.umask(umask := os.umask(0o077))
-    request = marshal.dumps((list(arguments), variables, umask))
+    request = marshal.dumps((list(arguments), own_environment.read(), umask))
     for fd in range(3):
         os.fstat(fd)
     folder = os.open(".", os.O_PATH)

@@ -22,8 +22,8 @@ def test_config_shows_and_unsets_what_is_remembered(workstation):
     workstation.git("worktree add --detach ../fix")
     workstation.run(["git", "worktree", "move", "../fix", fix], main)
     (fix / "test.env").write_text("MODE=test\n")
-    workstation.app("up -d --host-ports 5432 --env-file test.env -- sleep 600", fix)
-    shared = {"command": ("sleep 600", "all worktrees"), "host-ports": ("5432", "all worktrees")}
+    workstation.app("up -d --host-ports 5432 --env-file test.env -- busybox httpd -f -p 3000", fix)
+    shared = {"command": ("busybox httpd -f -p 3000", "all worktrees"), "host-ports": ("5432", "all worktrees")}
     assert settings(workstation, fix) == shared | {"env-file": (f"'{fix}/test.env'", "this run")}
     assert settings(workstation, main) == shared
 
@@ -55,7 +55,7 @@ def test_config_ends_a_sandbox_only_from_outside_and_while_it_is_down(workstatio
 def test_a_running_copy_is_found_after_a_move_to_another_file_system(workstation):
     workstation.git("status")
     old, new = workstation.home / "repository", workstation.home / "store"
-    workstation.app("up -d --host-ports 5432 -- sleep 600", old)
+    workstation.app("up -d --host-ports 5432 -- busybox httpd -f -p 3000", old)
     workstation.run(["cp", "-a", old, new])
     shutil.rmtree(old)
     said = workstation.app("up -d", new).stderr

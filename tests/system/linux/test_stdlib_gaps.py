@@ -42,7 +42,7 @@ ALWAYS_PRESENT = {
         setns unshare CLONE_FILES CLONE_NEWIPC CLONE_NEWNET CLONE_NEWNS CLONE_NEWUSER CLONE_NEWUTS
         timerfd_create timerfd_settime TFD_CLOEXEC TFD_NONBLOCK
         CLONE_NEWPID O_ASYNC ST_NOATIME ST_RELATIME WCONTINUED WIFCONTINUED WIFEXITED WUNTRACED get_inheritable getpgid
-        setpgid tcsetpgrp
+        setpgid tcsetpgrp getresgid getresuid
     """,
     "resource": (
         "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_MEMLOCK RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit"
@@ -56,7 +56,7 @@ ALWAYS_PRESENT = {
         SIGQUIT SIGSEGV SIGSYS SIGTERM SIGTRAP SIGTSTP SIGTTIN SIGURG SIGUSR1 SIGUSR2 SIGVTALRM SIGWINCH SIGXFSZ
         SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler getsignal
         pthread_kill pthread_sigmask raise_signal set_wakeup_fd setitimer siginterrupt signal sigwait strsignal
-        valid_signals SIGSTOP SIGTTOU sigpending sigtimedwait
+        valid_signals SIGIO SIGSTOP SIGTTOU sigpending sigtimedwait
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE

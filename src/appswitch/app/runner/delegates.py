@@ -10,7 +10,6 @@ import os
 import signal
 import socket
 import sys
-import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -98,7 +97,6 @@ def _take_over(sock: socket.socket, fds: list[int], variables: dict[bytes, bytes
     sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace", closefd=False)
     os.umask(umask)
     confine.replace_environment({os.fsdecode(name): os.fsdecode(value) for name, value in variables.items() if name})
-    time.tzset()
     signal.signal(signal.SIGIO, signal.SIG_DFL)
     fcntl.fcntl(sock, fcntl.F_SETOWN, os.getpid())
     fcntl.fcntl(sock, fcntl.F_SETFL, os.O_ASYNC)
@@ -111,7 +109,7 @@ def _carry_out(arguments: list[str]) -> Any:
     folder = os.stat(".")
     try:
         return import_module("appswitch.cli.main").main()
-    except delegate.Declined:
+    except delegate.CommandDeclined:
         return None
     except delegate.Execution as execution:
         return execution.argv, execution.env, "" if os.path.samestat(folder, os.stat(".")) else os.getcwd()

@@ -10,7 +10,7 @@ from appswitch.app.plan import Part
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps.url_names import url_host
 from appswitch.model.options.program_spec import ProgramSpec
-lazy from appswitch.model.routing.localhost_urls import url_hosts_in
+from appswitch.model.routing.localhost_urls import url_hosts_in
 
 #: Matches the variables that differ between the terminals and commands of one user.
 _SESSION_VARIABLE = re.compile(

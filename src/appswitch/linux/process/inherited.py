@@ -1,4 +1,7 @@
-"""Reads what this process has inherited. Unlike `procfs`, it imports almost nothing, for the start of a sandbox."""
+"""Lists and closes the descriptors that this process has inherited.
+
+Unlike `procfs`, it imports almost nothing, for the start of a sandbox.
+"""
 
 import os
 import stat
@@ -6,13 +9,6 @@ lazy from collections.abc import Iterable
 
 from appswitch.linux import libc
 from appswitch.linux.arch import NR
-
-
-def environment() -> dict[bytes, bytes]:
-    """Return the environment as execve(2) has passed it, without the LC_CTYPE that Python may have set."""
-    with open("/proc/self/environ", "rb") as file:
-        variables = (entry.partition(b"=") for entry in file.read().split(b"\0")[:-1])
-        return {name: value for name, _, value in variables}
 
 
 def close_folders() -> None:
