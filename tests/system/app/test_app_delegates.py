@@ -12,9 +12,9 @@ import pytest
 from appswitch.launch import delegation
 from support import modes
 from support.program import wait_until
-from system.app.fixtures import folder_on, own_host
+from system.app.fixtures import folder_on, own_host, roots_host
 
-__all__ = ["folder_on", "own_host"]
+__all__ = ["folder_on", "own_host", "roots_host"]
 
 pytestmark = pytest.mark.slow
 
@@ -65,19 +65,18 @@ def test_a_delegate_has_the_callers_surroundings_and_notices_changes(own_host, f
 
 
 @pytest.mark.security
-def test_a_caller_with_another_view_or_user_gets_no_delegate(own_host, folder_on, python):
-    shop, user = folder_on(own_host, "guarded", SHOP), own_host.mode.program_owner
+def test_a_caller_with_another_view_or_user_gets_no_delegate(roots_host, folder_on, python):
+    shop = folder_on(roots_host, "guarded", SHOP, "app.toml", modes.MYSELF)
     shop.app("up", "-d")
 
     def greeting(person, *wrapper):
-        program = own_host.start([*wrapper, python, "-c", GREETED, address_of(shop)], "caller", person)
+        program = roots_host.start([*wrapper, python, "-c", GREETED, address_of(shop)], "caller", person)
         assert program.wait() == 0, program
         return program.output().strip()
 
-    as_user = ["setpriv", f"--reuid={user.uid}", f"--regid={user.gid}", "--clear-groups"]
-    assert greeting(user) == "b'+'"
-    assert greeting(modes.MYSELF, "unshare", "--mount", *as_user) == "b''"
-    assert greeting(modes.MYSELF) == "b''"
+    assert greeting(modes.MYSELF) == "b'+'"
+    assert greeting(modes.MYSELF, "unshare", "--mount") == "b''"
+    assert greeting(modes.ORDINARY) == "b''"
 
 
 @pytest.mark.security
