@@ -8,8 +8,9 @@ import re
 from collections.abc import Container, Iterable
 
 from appswitch.app.logs import COLOR
+from appswitch.app.options import PartOptions
 from appswitch.app.parts.readiness import ObservedListener
-from appswitch.app.plan import URL_VARIABLE, Part
+from appswitch.app.plan import URL_VARIABLE, Part, Plan
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps import app_tags
 
@@ -24,6 +25,12 @@ _PRINTED_PORT = re.compile(r"\bhttps?://(?:\[[0-9a-f:]*\]|[\w.-]+):(\d{1,5})\b")
 def opens_ports(part: Part) -> bool:
     """Return whether the part's ports are opened when it listens on them."""
     return part.opens_any or is_private(part)
+
+
+def command_options(plan: Plan) -> PartOptions:
+    """Return the options for `app run`. In a sandbox, its servers get URLs only if a part may open any port already."""
+    gets_urls = plan.sandbox is None or any(map(opens_ports, plan.parts.values()))
+    return plan.options.with_tag(app_tags.PRIVATE) if gets_urls else plan.options
 
 
 def is_private(part: Part) -> bool:

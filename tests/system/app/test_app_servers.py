@@ -147,6 +147,16 @@ def test_a_server_under_app_run_has_a_row_and_a_url_for_its_user(own_host, folde
 
 
 @pytest.mark.security
+def test_a_confined_command_opens_no_port_that_its_copy_could_not(own_host, folder_on):
+    shop = folder_on(own_host, "confined", '[web]\nrun = "SERVE 8000"\nopen = 8000\n')
+    confine(shop)
+    server = shop.start("run", "--", *shop.serving(6006))
+    wait_until(lambda: f"run:{server.pid}" in shop.ps(), shop.ps)
+    shop.app("restart", "web")  # the runner has looked at all ports by the time that this returns
+    assert (shop.ps()[f"run:{server.pid}"]["links"], is_free(own_host, 6006)) == ([], True)
+
+
+@pytest.mark.security
 def test_expose_leads_other_machines_to_the_focus_and_is_not_remembered(own_host, folder_on):
     shop, other = folder_on(own_host, "phone"), folder_on(own_host, "tablet")
 

@@ -124,7 +124,6 @@ class Planner:
         options = (
             of_identity(root.host, self._digest)
             .with_tag(app_tags.PART, f"{root.host}/{app_tags.COMMAND_PART}")
-            .with_tag(app_tags.PRIVATE)
             .adding(ProgramSpec.ip, *filter(None, [source.document.ip]))
         )
         options += of_links(self._links(root)).adding(ProgramSpec.host_port, *root.host_ports)

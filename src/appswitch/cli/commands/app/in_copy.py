@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from appswitch.app import servers
 from appswitch.app.command import run_command
 from appswitch.app.copy import planning
 from appswitch.app.copy.apply import handling_signals
@@ -23,7 +24,8 @@ def prepare(plan: Plan, state: StateDir, command: Sequence[str], folder: str = "
     """Return the argv and the variables that run a command in `folder`, or else here. This may change the directory."""
     variables = plan.env | {APP_VARIABLE: plan.name} | _switch_variable(plan, state.run_dir)
     variables |= {"PWD": folder} if folder else {}
-    launch = plan.launch(plan.options, folder or _command_folder(plan), planning.environment_in(plan, state), variables)
+    options, shell = servers.command_options(plan), planning.environment_in(plan, state)
+    launch = plan.launch(options, folder or _command_folder(plan), shell, variables)
     if folder or plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release
         os.chdir(launch.folder)
     return run_command(state.run_dir, launch.options, command), launch.env
