@@ -38,8 +38,16 @@ def listed(main_folder: Path) -> list[str]:
 
 def _names_folder(patterns: Iterable[str], folder: str) -> bool:
     """Return whether a pattern names a folder or one around it. `local.py` is not meant for the files of `.venv`."""
-    names = {name for pattern in patterns for name in pattern.strip().split("/")} - {"**"}
+    names = {name for pattern in patterns for name in _names_in(pattern)}
     return any(fnmatchcase(part, name) for part in folder.split("/") for name in names)
+
+
+def _names_in(pattern: str) -> list[str]:
+    """Return the names that a line asks for. The `*` of `config/*` is none, but a `*` by itself asks for everything."""
+    if pattern.startswith(("#", "!")):
+        return []
+    parts = [part for part in pattern.strip().split("/") if part]
+    return [part for part in parts if part.strip("*")] or parts
 
 
 def _ignored(folder: Path, paths: Iterable[str]) -> list[str]:
