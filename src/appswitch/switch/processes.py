@@ -124,8 +124,9 @@ def fork_failure(error: OSError) -> str:
 
 def close_others(keep: set[int]) -> None:
     """Close all descriptors but `keep` and those of the pinned installation."""
-    keep = keep | pinning.descriptors()
-    for fd in procfs.descriptors("self"):
-        if fd not in keep:
-            with suppress(OSError):  # the descriptor of the listing itself
-                os.close(fd)
+    table_size = int(procfs.status("self")["FDSize"])
+    first = 0
+    for fd in sorted({*keep, *pinning.descriptors(), table_size}):
+        if first < fd:
+            os.closerange(first, fd)
+        first = fd + 1

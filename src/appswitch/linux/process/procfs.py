@@ -202,7 +202,7 @@ def user_mapped_to_root(pid: int) -> int | None:
     return next((int(outside) for inside, outside, _ in ranges if inside == "0"), None)
 
 
-def status(thread: int) -> dict[str, str]:
+def status(thread: int | str) -> dict[str, str]:
     """Return the fields of /proc/TID/status. Raises OSError if the thread has exited."""
     with open(f"/proc/{thread}/status", "rb") as file:
         lines = (line.decode(errors="replace").partition(":") for line in file)
