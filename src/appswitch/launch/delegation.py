@@ -24,7 +24,7 @@ from appswitch.linux.process import own_environment
 GREETING = b"+"
 #: Seconds to wait for a runner that is busy or suspended.
 _GREETING_TIMEOUT = 0.5
-_SUBCOMMANDS = ("run", "ps", "logs", "down")
+_SUBCOMMANDS = ("run", "ps", "logs", "down", "env", "focus")
 #: The size of struct ucred, and the place of its user.
 _CREDENTIALS_SIZE, _UID = 12, slice(4, 8)
 _PACKAGE = os.path.dirname(os.path.dirname(__file__))
