@@ -13,6 +13,7 @@ from appswitch.app.status import InstanceStatus
 from appswitch.app.store.state import RunStatus
 from appswitch.cli.commands.app.stop import idle_message
 from appswitch.control.errors import SwitchError
+from appswitch.model.apps.url_names import url_hosts_in
 from appswitch.model.routing import localhost_urls
 
 
@@ -42,7 +43,7 @@ def test_a_switch_is_polled_until_it_has_reported_a_listener():
 
 def test_what_a_command_line_names():
     arguments = ["curl", "http://API.fix-shop.localhost:80/a", "x.localhostile", "localhost:8000"]
-    assert localhost_urls.url_hosts_in(arguments) == ["api.fix-shop.localhost"]
+    assert url_hosts_in(arguments) == ["api.fix-shop.localhost"]
     assert [localhost_urls.names_plain_localhost(arguments, port) for port in (8000, 800, 80)] == [True, False, False]
 
 

@@ -8,7 +8,7 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import cache, cached_property, partial
 from pathlib import Path
 
 from appswitch.app import plan, session
@@ -113,8 +113,10 @@ class UserCopies:
     def __init__(self, run_dir: str | None) -> None:
         self.run_dir_option = run_dir
         self.is_switch_named = paths.explicit_run_dir(run_dir, os.environ) is not None
+        self._origin_for = cache(origin_for)
 
     def refresh(self) -> None:
+        self._origin_for.cache_clear()
         for name in ("run_dirs", "homes", "registry", "confinements", "runs", "_runners"):
             vars(self).pop(name, None)
 
@@ -194,13 +196,13 @@ class UserCopies:
 
         The `name` that the command means, if it is known, helps to recognize a run of another release folder.
         """
-        origin = origin_for(file)
+        origin = self._origin_for(file)
         return [run for run in runs if reconcile.runs_file(self._outline(run, file, name), str(file), origin)]
 
     def describe(self, run: Run, file: Path, name: str | None = None) -> Existing:
         """Return what the files tell of a run, for a command on `file`. Neither its runner nor its switch is asked."""
         existing = self._outline(run, file, name)
-        if run.name != name and not reconcile.runs_file(existing, str(file), origin_for(file)):
+        if run.name != name and not reconcile.runs_file(existing, str(file), self._origin_for(file)):
             return existing  # the folder of an unrelated copy is not touched, because its file system may hang
         return existing._replace(is_folder_gone=run.is_folder_gone())
 

@@ -31,9 +31,10 @@ _REPLY_TIMEOUT = 5.0
 def free_run_dir(copies: UserCopies) -> None:
     """Stop a switch that holds the lock of the run directory, or its cluster's ports. Raises SwitchError."""
     run_dir = client.run_dir_for(copies.run_dir_option, os.environ, os.geteuid())
+    if os.path.exists(run_dir.control):
+        return
     for switch in _find([run_dir]):
-        is_member = os.path.exists(paths.membership_file(run_dir, os.environ, os.geteuid()))
-        if switch.holds_lock or (is_member and not os.path.exists(run_dir.control)):
+        if switch.holds_lock or os.path.exists(paths.membership_file(run_dir, os.environ, os.geteuid())):
             _stop(switch, "no other can start beside it")
 
 

@@ -8,9 +8,8 @@ from appswitch.app.file.document import RUN, START, format_names
 from appswitch.app.parts.readiness import Observation, ObservedListener
 from appswitch.app.plan import Part
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
-from appswitch.model.apps.url_names import url_host
+from appswitch.model.apps.url_names import url_host, url_hosts_in
 from appswitch.model.options.program_spec import ProgramSpec
-from appswitch.model.routing.localhost_urls import url_hosts_in
 
 #: Matches the variables that differ between the terminals and commands of one user.
 _SESSION_VARIABLE = re.compile(

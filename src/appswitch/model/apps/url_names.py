@@ -27,6 +27,11 @@ def hyphenated(name: str) -> str:
     return re.sub(r"-*[._][._-]*", "-", name).strip("-")
 
 
+def url_hosts_in(arguments: Iterable[str]) -> list[str]:
+    """Return the hosts below `localhost` that a command line names."""
+    return re.findall(r"(?<![a-z0-9_.-])[a-z0-9_.-]+\.localhost\b", " ".join(arguments).lower())
+
+
 def url_label(name: str) -> str:
     """Return the DNS label for a program's name. A long name is shortened, and ends with a digest."""
     label = hyphenated(name)

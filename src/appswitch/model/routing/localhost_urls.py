@@ -19,7 +19,6 @@ from appswitch.model.service import TCP, Service
 #: The address under which a program's grants have the URLs that it has looked up. No connection is routed to it.
 GRANT_ADDRESS = ANY
 
-_LINK = re.compile(r"(?<![a-z0-9_.-])[a-z0-9_.-]+\.localhost\b")
 #: The files of programs and libraries that map `*.localhost` to loopback without asking DNS.
 _RESOLVES_ITSELF = re.compile(
     r"/(?:libcurl[^/\n]*|libnss_myhostname[^/\n]*|libxul\.so|curl|chrome|chromium[^/\n]*|[a-z-]*headless[_-]shell"
@@ -46,11 +45,6 @@ def visible_addresses(client: Identity, row: Service, dialed: bytes) -> tuple[by
     server = Identity(row.name, row.vip, row.tags, row.uid)
     own_address = server.source4 if is_v4(local) else server.source6
     return client.source_for(local), own_address if is_any(row.bound) else local
-
-
-def url_hosts_in(arguments: Iterable[str]) -> list[str]:
-    """Return the hosts below `localhost` that a command line names."""
-    return _LINK.findall(" ".join(arguments).lower())
 
 
 def names_plain_localhost(arguments: Iterable[str], port: int) -> bool:

@@ -15,6 +15,7 @@ from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.waiting_clients import MAX_LEARNED
 from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import procfs
+from appswitch.model.apps.url_names import url_hosts_in
 from appswitch.model.routing import localhost_urls
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, Reach
@@ -52,7 +53,7 @@ class UrlConnects:
         if isinstance(own, Reach) and is_served_here and not self._waits_for_request(own):
             return False
         arguments = procfs.command(thread)
-        if self._has_url(program, port, localhost_urls.url_hosts_in(arguments)):
+        if self._has_url(program, port, url_hosts_in(arguments)):
             return True
         if is_served_here:
             if not arguments or self._has_forgotten_lookups(program):
