@@ -1,10 +1,12 @@
 """Answers to queries, as far as they are decisions over values."""
 
+from dataclasses import replace
+
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.switch.published_ports import problem
-from appswitch.switch.queries.connections import RealSockets, live_connections
+from appswitch.switch.queries.connections import RealSockets, involved_programs, live_connections
 from appswitch.switch.queries.queries import summed
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.connections.ends import EGRESS, TCP, UNIX, SocketRecord
@@ -32,6 +34,18 @@ def test_only_transports_in_use_are_queried() -> None:
     asked = []
     live_connections([end(1, 1, UNIX)], {1: "a"}, lambda kind: asked.append(kind) or set(), RealSockets())  # type: ignore[func-returns-value]
     assert asked == [UNIX]
+
+
+def test_only_namespaces_that_may_have_a_connection_are_listed() -> None:
+    addresses = {1: "100.64.0.1", 2: "100.64.0.1", 3: "100.64.0.3", 4: "100.64.0.4"}
+    identities = {number: Identity(None, pack(address), (), 0) for number, address in addresses.items()}
+    assert involved_programs([end(1, 3, TCP), end(2, 4, UNIX), end(3, 9, TCP)], identities) == {3}
+
+    # Only the server's record is left of a connection that its client has closed.
+    served = end(1, 1, TCP, server=True)
+    assert involved_programs([replace(served, peer=(pack("127.0.0.1"), 40000))], identities) == {1, 2}
+    for source in (identities[3].source4, identities[3].source6):
+        assert involved_programs([replace(served, peer=(source, 40000))], identities) == {1, 2, 3}
 
 
 def test_counters_of_all_processes_are_added() -> None:

@@ -20,9 +20,9 @@ from appswitch.model.identity import Identity
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.switch.api import documents
 from appswitch.switch.queries.captures import Capture, captures
-from appswitch.switch.queries.view import View, for_each_diag_socket
+from appswitch.switch.queries.view import View
 from appswitch.table import redirects
-from appswitch.table.connections.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, SocketRecord, read_ends
+from appswitch.table.connections.ends import EGRESS, INGRESS, KINDS, UNIX, SocketRecord, read_ends
 from appswitch.table.store import Table
 
 
@@ -34,17 +34,35 @@ class RealSockets(NamedTuple):
 
 
 def connections(view: View, table: Table | None = None) -> list[documents.ConnectionBase]:
-    """Return the open connections. Their `peer_host` and captures are looked up only with `table`."""
+    """Return the open connections. They have their `peer_host` and captures only with `table`."""
     files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
     ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
     kernel_ends = view.sockets.connections(view.run_dir.table)
     if not (ends or kernel_ends):
         return []
     labels = {entry.number: entry.identity.label for entry in view.entries}
-    real = RealSockets() if table is None else RealSockets(_peer_hosts(table), captures(view))
-    rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind), real)
+    involved = involved_programs(ends, {entry.number: entry.identity for entry in view.entries})
+    captured = captures(view, [entry for entry in view.entries if entry.container or entry.number in involved])
+    real = RealSockets() if table is None else RealSockets(_peer_hosts(table), captured)
+    rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind, captured), real)
     rows += [_row(end, labels[end.program], way, real) for end, way, _ in kernel_ends if end.program in labels]
     return sorted(rows, key=lambda row: row["program"])
+
+
+def involved_programs(ends: list[SocketRecord], identities: Mapping[int, Identity]) -> set[int]:
+    """Return the programs whose network namespaces may have the TCP sockets of these ends.
+
+    To list the sockets of one namespace, the kernel scans those of all, which takes a millisecond or more. A server's
+    socket is in its client's namespace, even after the client has closed its own, whose record may then be gone.
+    """
+    tcp_ends = [end for end in ends if end.kind != UNIX and end.program in identities]
+    own_vips = {identities[end.program].vip for end in tcp_ends}  # a client at loopback has its server's
+    clients = {end.peer[0] for end in tcp_ends if end.server}
+    return {
+        number
+        for number, identity in identities.items()
+        if identity.vip in own_vips or identity.source4 in clients or identity.source6 in clients
+    }
 
 
 def live_connections(
@@ -88,17 +106,16 @@ def _peer_hosts(table: Table) -> dict[int, str]:
     return {cookie: names[address] for cookie, (address, _) in peers.items() if address in names}
 
 
-def _live_cookies(view: View, kind: int) -> set[int]:
+def _live_cookies(view: View, kind: int, captured: Mapping[int, Capture]) -> set[int]:
     """Return the cookies (SO_COOKIE) of the existing sockets that may belong to an end of this kind."""
-    cookies: set[int] = set()
+    if kind == UNIX:
+        with sock_diag.open_socket() as netlink:
+            return sock_diag.unix_cookies(netlink)
+    cookies = set(captured)
     for entry in view.entries:
         if entry.container and kind in (INGRESS, EGRESS):  # look in the container engine's network namespace too
             with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
                 cookies |= sock_diag.tcp_cookies(netlink)
-    if kind == UNIX or kind in HOST_NETWORK_KINDS:
-        with sock_diag.open_socket() as netlink:
-            return sock_diag.unix_cookies(netlink) if kind == UNIX else cookies | sock_diag.tcp_cookies(netlink)
-    for_each_diag_socket(view, view.entries, lambda netlink: cookies.update(sock_diag.tcp_cookies(netlink)))
     return cookies
 
 
