@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
+from appswitch.client import Client
 from appswitch.linux.process import procfs
 from appswitch.model.apps.app_tags import RUNNER
 
@@ -21,6 +22,12 @@ from ..harness.switch import Switch
 from ..report import commands as report
 
 SERVER = sys.executable, "-IS", str(PROGRAMS / "peer.py"), "server", "127.0.0.1", "45173", "blocking"
+_TALKER = """
+import socket, sys
+listener = socket.create_server(("127.0.0.1", 0))
+ends = socket.create_connection(listener.getsockname()), listener.accept()
+sys.stdin.read()
+"""
 #: The megabytes that a start command prints, in lines of 100 bytes.
 OUTPUT_SIZE = 30
 
@@ -30,6 +37,7 @@ class Desk:
 
     def __init__(self, switch: Switch) -> None:
         self.switch = switch
+        self.api = Client(str(switch.run_dir))
         self._home = switch.run_dir.with_name(f"{switch.run_dir.name}-home")
         self.environment = {"PATH": "/usr/sbin:/usr/bin:/bin", "HOME": str(self._home), **switch.env}
 
@@ -48,6 +56,11 @@ class Desk:
 
     def start(self, folder: str) -> None:
         self.time("app", "up", "-d", "--", *SERVER, folder=folder)
+
+    def keep_connection(self, stack: ExitStack) -> None:
+        """Start a program that is connected to itself, so that listings have a connection to look for."""
+        argv = [self.switch.executable, "run", "--name", "talker", "--", sys.executable, "-ISc", _TALKER]
+        stack.enter_context(subprocess.Popen(argv, stdin=subprocess.PIPE, env=self.environment))
 
     def output_rate(self) -> float:
         """Return the MB/s at which a foreground start command's output passes, without the time of an empty one."""
@@ -74,6 +87,7 @@ def _desks(lab: Lab) -> Iterator[dict[str, Desk]]:
                 desks[variant.name] = desk = Desk(stack.enter_context(lab.switch()))
             stack.callback(desk.time, "app", "down", "--all")
             desk.start("shop")
+            desk.keep_connection(stack)
         yield desks
 
 
@@ -88,7 +102,19 @@ def _samplers(desk: Desk) -> dict[str, Callable[[], float]]:
         report.APP_UP: partial(desk.time, "app", "up", "-d"),
         report.PS: partial(desk.time, "ps"),
         report.STATUS: partial(desk.time, "status"),
+        report.APP_PS_ALL: partial(desk.time, "app", "ps", "--all"),
+        report.APP_FOCUS: partial(desk.time, "app", "focus"),
+        report.SERVICES: partial(desk.time, "services"),
+        report.INSPECT: partial(desk.time, "inspect", "shop"),
+        report.PROGRAMS_QUERY: partial(_time_call, desk.api.programs),
+        report.TRAFFIC_QUERY: partial(_time_call, desk.api.traffic),
     }
+
+
+def _time_call(call: Callable[[], object]) -> float:
+    started_at = time.perf_counter()
+    call()
+    return 1000 * (time.perf_counter() - started_at)
 
 
 def _time_commands(lab: Lab, case: str, desks: dict[str, Desk]) -> None:
@@ -114,7 +140,7 @@ def measure_in_crowd(lab: Lab) -> None:
             for number in range(1, report.COPIES):
                 desk.start(f"copy{number}")
             lab.results.add(report.COSTS, report.MEMORY, name, (desk.memory() - before) / (report.COPIES - 1))
-            _start_programs(stack, desk, report.PROGRAMS - report.COPIES)
+            _start_programs(stack, desk, report.PROGRAMS - report.COPIES - 1)
         _time_commands(lab, report.CROWD, desks)
 
 

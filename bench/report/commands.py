@@ -17,11 +17,16 @@ COPIES, PROGRAMS = 30, 300
 PYTHON, STATUS = "`python -c pass`, for comparison", "`status`"
 APP_RUN, APP_PS, APP_LOGS = "`app run -- true`", "`app ps`", "`app logs`"
 APP_DOWN, APP_UP = "`app down`, of a server that exits at once", "`app up -d` again, of a small Python server"
+APP_FOCUS, APP_PS_ALL, SERVICES, INSPECT = "`app focus`", "`app ps --all`", "`services`", "`inspect`"
+PROGRAMS_QUERY, TRAFFIC_QUERY = "the API's `programs`, from Python", "the API's `traffic`, which the map polls"
 OUTPUT, MEMORY = "a start command's output, MB/s", "the memory (PSS) that one more copy adds, MiB"
 #: The cases in which the variants of `--compare` take part.
 COMPARED = (FIRST_RUN, DAILY, CROWD, COSTS)
 
-_DAILY_CELLS = (PYTHON, APP_RUN, APP_PS, APP_LOGS, APP_DOWN, APP_UP, PS, STATUS)
+_DAILY_CELLS = (
+    *(PYTHON, APP_RUN, APP_PS, APP_PS_ALL, APP_LOGS, APP_FOCUS, APP_DOWN, APP_UP),
+    *(PS, STATUS, SERVICES, INSPECT, PROGRAMS_QUERY, TRAFFIC_QUERY),
+)
 _CELLS = {COMMANDS: (TAB, HELP, VERSION, UP), FIRST_RUN: (RUN,), SANDBOX: (PROFILE,)}
 
 
