@@ -56,9 +56,10 @@ def _start(values: Values, run_dir: RunDir, config: Config, uid: int) -> int:
     except OSError:  # `new_switch` tries again, and reports the cause
         await_probes = None
 
+    start = new_switch.start  # this is the first use, and so the import
     gc.freeze()
     gc.enable()
-    return new_switch.start(values, run_dir, config, uid, await_probes() if await_probes else None)
+    return start(values, run_dir, config, uid, await_probes() if await_probes else None)
 
 
 COMMAND = Command(
