@@ -15,6 +15,7 @@ RUN_MODULES = (
     "_colorize",  # Python 3.15 imports it for the first traceback
     "_sqlite3",
     "appswitch",
+    "copy",
     "difflib",
     "encodings.ascii",
     "encodings.idna",
@@ -22,6 +23,7 @@ RUN_MODULES = (
     "encodings.punycode",
     "grp",
     "idna",
+    "msgpack",
     "stringprep",
     "unicodedata",
     # asyncio, for the router, and for the proxy of a window that a part opens.
