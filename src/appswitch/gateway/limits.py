@@ -5,6 +5,7 @@ The descriptors are those of the switch's hard limit, and there are 48 pipes of 
 
 import logging
 from collections.abc import Callable
+from functools import partial
 from typing import NamedTuple
 
 from appswitch.dns.admission import MAX_IN_FLIGHT as MAX_QUERIES
@@ -90,7 +91,7 @@ class Direction:
 
     def __init__(self, name: str, limits: DirectionLimits, remedy: str, loop: EventLoop, counters: Counters) -> None:
         self._name, self.limits, self._remedy, self._counters = name, limits, remedy, counters
-        self.splices = Splices(loop, counters, limits.pipes)
+        self.splices = Splices(loop, partial(counters.add, "gateway_bytes"), limits.pipes)
         #: Connections that await a header are limited separately, so unauthenticated peers cannot crowd out others.
         self.headers = HeaderReader(limits.headers)
         self.dialing = 0

@@ -24,7 +24,6 @@ from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.linux.sockets import tcp_queues
 from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE, has_failed, unanswered_probes
-from appswitch.table.telemetry.counters import Counters
 
 #: The maximum number of pipes, and the size of each in bytes. Further connections copy their data.
 MAX_PIPES, PIPE_SIZE = 48, 1 << 20
@@ -55,10 +54,15 @@ def prepare(sock: _socket.socket) -> None:
 
 
 class Splices:
-    """The `count` pairs of sockets between which data is forwarded. They share a pool of pipes."""
+    """The `count` pairs of sockets between which data is forwarded. They share a pool of pipes.
 
-    def __init__(self, loop: EventLoop, counters: Counters | None = None, pipes: int = MAX_PIPES) -> None:
-        self.loop, self.counters = loop, counters
+    `on_forwarded` is called with the number of bytes whenever some have been forwarded.
+    """
+
+    def __init__(
+        self, loop: EventLoop, on_forwarded: Callable[[int], object] | None = None, pipes: int = MAX_PIPES
+    ) -> None:
+        self.loop, self.on_forwarded = loop, on_forwarded
         self.count = 0
         self.free_pipes: list[Pipe] = []
         self.pipe_allowance = pipes  # how many more may be created
@@ -204,8 +208,8 @@ class _Side:
 
     def _count_forwarded(self, size: int) -> None:
         """Count forwarded bytes. After its first bytes, a pair can no longer be evicted or retried."""
-        if self.splices.counters is not None:
-            self.splices.counters.add("gateway_bytes", size)
+        if self.splices.on_forwarded is not None:
+            self.splices.on_forwarded(size)
         if self.fresh:
             self.fresh = self.other.fresh = False
             self.splices.unused.pop(self, None)

@@ -14,11 +14,11 @@ from support.program import DEADLINE
 class Bench:
     def __init__(self, stack, pipes):
         self.stack, self.loop, self.counted = stack, EventLoop(), Counter()
-        self.splices = Splices(self.loop, self, pipes)
+        self.splices = Splices(self.loop, self.count_forwarded, pipes)
         self.listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
 
-    def add(self, name, count=1):
-        self.counted[name] += count
+    def count_forwarded(self, size):
+        self.counted["gateway_bytes"] += size
 
     def direct(self, receive_buffer=None):
         """The two ends of a plain connection. `receive_buffer`: the first one's."""
