@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Annotated, Any, Literal, NotRequired, Unpack, get_args, get_origin, get_type_hints, is_typeddict
 
-from appswitch import client, pytest_plugin, testing
+from appswitch import client, testing
+from appswitch.testing import pytest_plugin
 
 PAGE = Path(__file__).parents[1] / "docs/reference/python.md"
 

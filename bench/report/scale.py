@@ -5,8 +5,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from appswitch.cluster.gossip.settings import GossipLimits
 from appswitch.cluster.replica import MAX_ROWS
-from appswitch.gossip.settings import GossipLimits
 
 from .tables import duration, figure, machine, reflow, table, version
 

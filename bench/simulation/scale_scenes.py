@@ -10,10 +10,10 @@ from functools import partial
 from typing import Any
 from unittest import mock
 
+from appswitch.cluster.gossip.member import Member, MemberEvent
+from appswitch.cluster.gossip.probes import Prober, _Probe
+from appswitch.cluster.gossip.settings import LAN, Timings
 from appswitch.cluster.repair import JOIN_DELAY
-from appswitch.gossip.member import Member, MemberEvent
-from appswitch.gossip.probes import Prober, _Probe
-from appswitch.gossip.settings import LAN, Timings
 from unit.gossip.formed import KEYS, LABEL, formed, shortcuts
 from unit.gossip.simulator import META, Host, World
 from unit.gossip.tables import Tables, tables
@@ -348,7 +348,7 @@ def processing(received: list[tuple[bytes, tuple[str, int]]], known: bytes, size
 def real() -> Iterator[None]:
     """Temporarily disable the simulator's shortcuts."""
     from appswitch.cluster import wire as replica_wire
-    from appswitch.gossip import core, seal, wire
+    from appswitch.cluster.gossip import core, seal, wire
 
     with (
         mock.patch.object(core, "SealingKeys", seal.SealingKeys),

@@ -4,7 +4,7 @@
 
 enum { MAX_PLAIN_LENGTH = 256, MAX_SIZE = 4 << 20 };
 
-/* Return whether a string needs no escaping in JSON or in Python's messages (text/diagnostics.py). */
+/* Return whether a string needs no escaping in JSON or in Python's messages (util/text/diagnostics.py). */
 bool is_plain(const char *text)
 {
     for (const char *at = text; *at; at++)

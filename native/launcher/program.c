@@ -55,8 +55,8 @@ void exec_program(char *path, char **command)
     fail(NOT_FOUND, "%s: %s", name, access(path, F_OK) ? "not found" : "its interpreter was not found");
 }
 
-/* Execute Python with the script, and with -E unless it is being debugged (installation/interpreter.py). `argv` is as
- * main() gets it, and is changed. */
+/* Execute Python with the script, and with -E unless it is being debugged (util/installation/interpreter.py). `argv` is
+ * as main() gets it, and is changed. */
 void exec_python(char **argv)
 {
     const char *debugging = getenv("APPSWITCH_DEBUG_PYTHON");

@@ -60,7 +60,7 @@ def _ignore_python_variables() -> None:
     import os
     import sys
 
-    from appswitch.installation import interpreter
+    from appswitch.util.installation import interpreter
 
     if not interpreter.is_affected_by(os.environb):
         return

@@ -9,8 +9,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from appswitch.cluster.gossip.settings import GossipLimits
 from appswitch.features.kernel import layout
-from appswitch.gossip.settings import GossipLimits
 
 ROOT = Path(__file__).parents[2]
 PAGE = ROOT / "docs/reference/limits.md"

@@ -19,8 +19,8 @@ from appswitch.control.client import TIMEOUT, ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.installation.interpreter import DEBUG_VARIABLE
 from appswitch.linux.features import ENVIRONMENT as WITHOUT
+from appswitch.util.installation.interpreter import DEBUG_VARIABLE
 
 from . import settings
 from .modes import Mode, Person

@@ -12,11 +12,11 @@ import sys
 from dataclasses import replace
 
 from appswitch.cluster import keys, rows, token
+from appswitch.cluster.gossip.core import Core
+from appswitch.cluster.gossip.node import Node
+from appswitch.cluster.gossip.settings import LAN, NodeSettings
 from appswitch.cluster.replica import Replica
 from appswitch.cluster.wire import pack
-from appswitch.gossip.core import Core
-from appswitch.gossip.node import Node
-from appswitch.gossip.settings import LAN, NodeSettings
 from appswitch.model import address
 from appswitch.model.cluster.host_addresses import RealAddresses
 from appswitch.model.instance_address import InstanceAddresses

@@ -17,26 +17,26 @@ import msgpack
 
 from appswitch.cluster import replica, ring, rows, token
 from appswitch.cluster import wire as replica_wire
+from appswitch.cluster.gossip import lzw, serf, stream_framing, sync_messages, tags, wire
+from appswitch.cluster.gossip.core import Core
+from appswitch.cluster.gossip.digest import VersionedItem
+from appswitch.cluster.gossip.effect import Stream
+from appswitch.cluster.gossip.envelope import MAX_DATAGRAM, Envelope, make_compound, split_compound
+from appswitch.cluster.gossip.member import MemberState
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.seal import SealingKeys
+from appswitch.cluster.gossip.settings import GossipLimits, NodeSettings
 from appswitch.cluster.replica import Replica
 from appswitch.dns import message as dns
-from appswitch.gossip import lzw, serf, stream_framing, sync_messages, tags, wire
-from appswitch.gossip.core import Core
-from appswitch.gossip.digest import VersionedItem
-from appswitch.gossip.effect import Stream
-from appswitch.gossip.envelope import MAX_DATAGRAM, Envelope, make_compound, split_compound
-from appswitch.gossip.member import MemberState
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.seal import SealingKeys
-from appswitch.gossip.settings import GossipLimits, NodeSettings
-from appswitch.header import connection, proxy2
-from appswitch.header import datagram as between_hosts
-from appswitch.header.keys import KeyRing as HeaderRing
-from appswitch.header.refused import HeaderRefused as HeaderRefused
-from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.document import reader, review
 from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
+from appswitch.peer.header import connection, proxy2
+from appswitch.peer.header import datagram as between_hosts
+from appswitch.peer.header.keys import KeyRing as HeaderRing
+from appswitch.peer.header.refused import HeaderRefused as HeaderRefused
+from appswitch.peer.header.window import Windows
 from appswitch.relay.packets import fragments, packets
 from appswitch.relay.packets.packets import FourTuple
 from appswitch.relay.packets.readdress import parse_icmp_error, rewrite

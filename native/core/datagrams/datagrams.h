@@ -10,7 +10,7 @@
 #include <arpa/inet.h>
 #include <netinet/udp.h>
 
-/* The offsets in a packet's header, and its constants, as in header/datagram.py. */
+/* The offsets in a packet's header, and its constants, as in peer/header/datagram.py. */
 enum {
     VERSION_AT = 0,
     KIND_AT = 1,
@@ -69,7 +69,7 @@ struct frame {
     uint8_t traffic_class;
 };
 
-/* OpenSSL's SHA-256 functions, and its contexts after the HMAC's first blocks (header/libcrypto.py). */
+/* OpenSSL's SHA-256 functions, and its contexts after the HMAC's first blocks (peer/header/libcrypto.py). */
 struct hmac_state {
     int (*update)(void *context, const void *data, size_t size);
     int (*final)(uint8_t *digest, void *context);

@@ -7,7 +7,7 @@
 
 /* A turn reads until it has this many packets. Its last read may add a whole batch. */
 enum { PACKETS_PER_TURN = 64, MAX_READ = 1 << 16 };
-/* The counters in a word of a replay window, as in header/window.py. */
+/* The counters in a word of a replay window, as in peer/header/window.py. */
 enum { WORD_BITS = 64 };
 
 static uint8_t read_buffer[3 * MAX_READ];

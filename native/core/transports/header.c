@@ -1,6 +1,6 @@
 /* Writes and verifies the headers of connections between hosts, from a cached pattern. The headers of one client to one
- * instance differ only in the client's port, the counter and the MAC. header/connection.py builds the pattern, and is
- * the only code that parses untrusted headers.
+ * instance differ only in the client's port, the counter and the MAC. peer/header/connection.py builds the pattern, and
+ * is the only code that parses untrusted headers.
  */
 #include "transports.h"
 

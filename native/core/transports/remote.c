@@ -22,7 +22,7 @@ static int open_socket(const struct attempt *attempt, int family, Object options
     uid_t uid = (uid_t)GET_INT(GET(program, identity), uid);
     if (uid != core.uid)
         checked(fchown(ours, uid, (gid_t)-1)); /* for `ss`, and for routing rules by user */
-    uint32_t all_ports = ALL_PORTS; /* see `search_all_ports` in peer/tcp.py */
+    uint32_t all_ports = ALL_PORTS; /* see `search_all_ports` in linux/sockets/tcp.py */
     setsockopt(ours, IPPROTO_IP, IP_LOCAL_PORT_RANGE, &all_ports, sizeof all_ports);
     attempt_copy_options(attempt, ours);
     touched_apply_to_remote(options, ours);

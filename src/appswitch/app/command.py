@@ -13,9 +13,9 @@ from typing import NoReturn
 
 from appswitch.app import delegate
 from appswitch.control.paths import RunDir
-from appswitch.installation import pinning
 from appswitch.launch import confine, execution, launcher
-from appswitch.switch.processes import close_others
+from appswitch.linux.process.processes import close_others
+from appswitch.util.installation import pinning
 
 #: The exit code of `appswitch run` if it fails itself.
 _EXIT_FAILURE = 125

@@ -19,7 +19,7 @@ from appswitch.features.docker.settings import DockerSettings
 from appswitch.model.apps import app_tags
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.serving import placement
-from appswitch.text.similar import similar_names
+from appswitch.util.text.similar import similar_names
 
 #: Parts use no Unix pairs even under `up --transport unix`, so that they behave on one host as they do across hosts.
 TRANSPORT = "no-unix"

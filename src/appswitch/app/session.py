@@ -8,7 +8,6 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from typing import Any
 
-from appswitch import previous_release, release
 from appswitch.app.keyboard import POLL_INTERVAL, Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.parts.process_tree import STOP_TIMEOUT
@@ -17,6 +16,7 @@ from appswitch.app.status import DeployStatus, InstanceStatus, Prompt, RunnerBus
 from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control import paths, wire
 from appswitch.control.errors import SwitchError
+from appswitch.util import previous_release, release
 
 _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 #: A terminal's output is sent by `wire.encode_parts`, which puts a zero byte and a length before it.

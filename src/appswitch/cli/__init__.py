@@ -4,5 +4,5 @@
 
 The other modules do work for the commands. Most commands query the switch, the per-host daemon, over its control socket
 (`ask`). `settings/` reads the settings of `up`, `profiles/` has the saved options of `run`, and `checks/` has the
-checks of `doctor`.
+checks of `doctor`. `ui/` is the web page of `appswitch ui`.
 """

@@ -15,8 +15,8 @@ from contextlib import suppress
 from appswitch.cli import which_switch
 from appswitch.cli.logout import logout_warning
 from appswitch.control import paths
-from appswitch.installation import interpreter
 from appswitch.linux.isolation import control_groups
+from appswitch.util.installation import interpreter
 
 #: The resource limits that the switch must not inherit.
 _LIMITS = (resource.RLIMIT_CPU, resource.RLIMIT_FSIZE, resource.RLIMIT_AS, resource.RLIMIT_DATA)

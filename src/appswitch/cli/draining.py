@@ -14,7 +14,7 @@ from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.marks import DEFAULT_GRACE
 from appswitch.model.serving.draining import STOP, DrainRequest
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 OPTIONS = (
     Option("--program", "N", "the program with this number on this host, or on --host"),

@@ -12,13 +12,13 @@ from appswitch.cli.parsing import options
 from appswitch.cli.parsing.options import VARIABLE_PREFIX, Command, UsageError
 from appswitch.control import paths, sandbox_socket
 from appswitch.control.errors import SwitchError
-from appswitch.installation import interpreter
 from appswitch.linux import arch, features
 from appswitch.model.sandbox.environment import MARKER
 from appswitch.model.sandbox.request import SHARE_VARIABLE
-from appswitch.text.diagnostics import print_status as print_status
-from appswitch.text.diagnostics import print_stderr as print_stderr
-from appswitch.text.diagnostics import warn as warn
+from appswitch.util.installation import interpreter
+from appswitch.util.text.diagnostics import print_status as print_status
+from appswitch.util.text.diagnostics import print_stderr as print_stderr
+from appswitch.util.text.diagnostics import warn as warn
 lazy from appswitch.cli.parsing import catalog, help, hints
 lazy from appswitch.switch.settings.spec import SETTINGS
 

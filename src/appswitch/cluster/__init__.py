@@ -1,6 +1,7 @@
-"""What hosts of a cluster share: the join token, the keys, and a replica of every host's rows of the service table.
+"""Connects hosts into a cluster, and gives each a replica of every host's rows of the service table.
 
-The router (router/) calls most of this, and sends the messages by gossip. Start reading at `replica.py`, and go on to
+`router/` is the process that does so, and `gossip/` is the protocol that carries its messages. The files beside them
+have what the hosts share: the join token, the keys and the replica. Start reading at `replica.py`, and go on to
 `mirror.py`.
 
 A host is the only author of its rows, and numbers its changes. When another host's row arrives, `replica.py` therefore

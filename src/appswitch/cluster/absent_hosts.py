@@ -6,7 +6,7 @@ member. After a day of failure or absence, a host is *missing*: it is no member 
 
 from collections.abc import Container, Iterable, Sequence
 
-from appswitch.gossip.member import Member, MemberState
+from appswitch.cluster.gossip.member import Member, MemberState
 
 #: Beyond this number, the hosts that have been missing longest are forgotten.
 MAX_MISSING = 256

@@ -7,8 +7,8 @@ import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any
 
-from appswitch.gossip import tags
-from appswitch.gossip.member import Member, MemberState
+from appswitch.cluster.gossip import tags
+from appswitch.cluster.gossip.member import Member, MemberState
 from appswitch.linux.events import clock
 from appswitch.model.cluster import host_release
 from appswitch.model.telemetry import event

@@ -15,8 +15,8 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from appswitch.cluster import wire
+from appswitch.cluster.gossip import checksums
 from appswitch.cluster.wire import CHANGE, HEAD, MalformedUpdate, Part, Rows, pack, pack_version
-from appswitch.gossip import checksums
 
 #: The maximum bytes of a change that is broadcast in a gossip datagram.
 MAX_CHANGE_SIZE = 1024

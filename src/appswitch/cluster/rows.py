@@ -25,8 +25,8 @@ from appswitch.model.identity import MAX_TAGS_SIZE, Claim, Tags
 from appswitch.model.routing.balance import METHODS, ROUND_ROBIN
 from appswitch.model.service import PeerEndpoint, Service
 from appswitch.model.states import UP
-from appswitch.previous_release import APPENDED_STATES
 from appswitch.table.cluster import records
+from appswitch.util.previous_release import APPENDED_STATES
 
 _KEY = struct.Struct("!16sBHQ")
 _SERVICE, _CLAIMS, INFO, RING, KEY_USAGE = b"s", b"c", b"i", b"k", b"w"

@@ -8,7 +8,7 @@ from typing import Any
 
 from appswitch.cluster.ring import KeyRefused, parse
 from appswitch.cluster.underlay import can_be_reached, is_address
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 PORT = 7946  # Serf's default
 #: The values of --serf other than a key: no encryption, and no Serf.

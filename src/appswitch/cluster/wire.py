@@ -14,7 +14,7 @@ from typing import Any
 
 import msgpack
 
-from appswitch.text.packed import scalars
+from appswitch.util.text.packed import scalars
 
 CHANGE, HEAD = 1, 2
 _NIL = 0xC0  # msgpack's nil

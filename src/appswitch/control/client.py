@@ -11,11 +11,11 @@ from contextlib import suppress
 from typing import Self
 lazy import json
 
-from appswitch import previous_release, release
 from appswitch.control import paths, sandbox_socket, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.wire import ControlRequest, GetRelease
+from appswitch.util import previous_release, release
 lazy from appswitch.control import silence
 
 #: The timeout of each reply, in seconds.

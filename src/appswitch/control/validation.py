@@ -9,7 +9,7 @@ from typing import ClassVar, get_origin, get_type_hints
 from appswitch.control import requests, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
-from appswitch.text.annotated import Schema, schema_of
+from appswitch.util.text.annotated import Schema, schema_of
 
 TYPES: dict[str, type[ControlRequest]] = {kind.op: kind for kind in vars(requests).values() if hasattr(kind, "op")}
 

@@ -1,7 +1,8 @@
 """The wire format of the control socket, a Unix stream socket between clients and the switch's supervisor.
 
 Each message is a length (4 bytes, big endian) and a JSON object. Descriptors travel with its first byte (SCM_RIGHTS,
-unix(7)). Each request gets one reply, without pipelining. The switch's own processes use `appswitch.channel` instead.
+unix(7)). Each request gets one reply, without pipelining. The switch's own processes use `appswitch.control.channel`
+instead.
 
 This module uses only the standard library, because `appswitch run` imports it.
 """

@@ -16,8 +16,8 @@ from functools import partial
 from typing import NamedTuple
 
 from appswitch.dns import message as dns
-from appswitch.limits.fair_share import FairShare
 from appswitch.linux.events.timers import Callback, Timer, Timers
+from appswitch.util.limits.fair_share import FairShare
 
 #: The limits on forwarded queries that await a server's answer, and on those that wait to be sent.
 MAX_IN_FLIGHT = 4096

@@ -7,7 +7,7 @@ begin with the same label. The lookup has failed if none was answered and no fur
 from collections.abc import Hashable
 from dataclasses import dataclass, field
 
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds to wait for a further query: normally, and after the name without a search domain, which is tried last.
 IDLE_TIMEOUT, FINAL_IDLE_TIMEOUT = 1.0, 0.02

@@ -18,7 +18,7 @@ from collections.abc import Hashable, Sequence
 from appswitch.dns import message as dns
 from appswitch.dns import upstream
 from appswitch.dns.answers import SAME_NAME_LABEL, TTL
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds within which a search sends the queries that it has announced.
 ANNOUNCEMENT_LIFETIME = 5.0

@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from appswitch.dns.message import Labels
 from appswitch.dns.resolv_conf import Server
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds for which a silent server is asked last, where the servers have no order.
 SILENT_PENALTY = 30.0

@@ -8,8 +8,8 @@ the service's instances, and `ingress.py` or `ingress_datagrams.py` passes the c
 **A program of another host** asks `egress.py` or `egress_datagrams.py` to reach the outside for it, and
 `egress_policy.py` decides whether it may.
 
-**TCP data** is moved by `splice.py`. That also joins a placeholder to the real socket, if its program never asks for
-the result of a connect(). On a host that is no gateway, the process starts only for that.
+**TCP data** is moved by `linux/sockets/splice.py`. The gateway also joins a placeholder to the real socket, if its
+program never asks for the result of a connect(). On a host that is no gateway, the process starts only for that.
 
 **The process restarts** while the supervisor holds its sockets (`stored_sockets.py`). `saved_clients.py` keeps each
 UDP client's instance for the next process, which reopens the conversations.

@@ -10,18 +10,18 @@ from typing import Any
 
 from appswitch.gateway import limits
 from appswitch.gateway.limits import Direction
-from appswitch.header.refused import HeaderRefused
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Callback
 from appswitch.linux.process import credentials, vitals
 from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.tcp import socket_of
 from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.model.policy.party import Party
 from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.balancer import OpenConnections
+from appswitch.peer.header.refused import HeaderRefused
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.tcp import socket_of
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS, Counters
 from appswitch.table.telemetry.outcomes import Outcomes

@@ -1,8 +1,8 @@
 """TCP egress: connects to outside destinations on behalf of programs on other hosts.
 
 A program's host connects to this gateway's egress port and sends an authenticated header that names the destination
-(`header.egress`). The gateway checks policy, connects, replies with the result, and splices the two sockets. If the
-program's socket is non-blocking, the gateway may report success early.
+(`peer.header.egress`). The gateway checks policy, connects, replies with the result, and splices the two sockets. If
+the program's socket is non-blocking, the gateway may report success early.
 """
 
 import _socket
@@ -19,19 +19,19 @@ from appswitch.gateway.context import Context, log_rejection, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.waiting_client import WaitingClient
-from appswitch.header import egress, proxy2
-from appswitch.header.connection import EPOCH_SIZE, Header, verify
-from appswitch.header.refused import MalformedHeader, Stale, Truncated
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets.tcp import is_connecting, is_established, reset
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, PeerEndpoint
 from appswitch.peer import listening
 from appswitch.peer.dialer import LAST_TIMEOUT
+from appswitch.peer.header import egress, proxy2
+from appswitch.peer.header.connection import EPOCH_SIZE, Header, verify
+from appswitch.peer.header.refused import MalformedHeader, Stale, Truncated
 from appswitch.peer.header_reader import Inbound
 from appswitch.peer.listening import ConnectionWindows, PersistentWindows
 from appswitch.peer.source_check import check_source
-from appswitch.peer.tcp import is_connecting, is_established, reset
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: For how many seconds a destination counts as reachable after a successful connect, and how many are cached.
 REACHABLE_TTL, _MAX_REACHABLE = 10.0, 10_000

@@ -20,12 +20,12 @@ from appswitch.dns.admission import MAX_QUEUED, FairQueue, units_of, zones_of
 from appswitch.dns.forward import Forwarder, reject
 from appswitch.gateway.context import Context, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
-from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.linux.events.timers import Callback
 from appswitch.linux.sockets import ip_header
 from appswitch.model.address import pack, unpack
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.service import UDP
+from appswitch.peer.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.relay.other_hosts.moved_clients import MovedClients
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.other_hosts.socket_queries import SocketQueries

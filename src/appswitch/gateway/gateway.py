@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NoReturn
 
-from appswitch.channel import codec, messages, ping
-from appswitch.channel.shortage import ShortageRecovery
+from appswitch.control.channel import codec, messages, ping
+from appswitch.control.channel.shortage import ShortageRecovery
 from appswitch.gateway import ports
 from appswitch.gateway.context import Context, log
 from appswitch.gateway.egress import Egress
@@ -23,16 +23,16 @@ from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.ingress import Ingress
 from appswitch.gateway.ingress_datagrams import IngressDatagrams
 from appswitch.gateway.stored_sockets import StoredSockets
-from appswitch.header.datagram import DATA, TELL, Datagram
 from appswitch.linux.events import signalfd
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.network import addresses
 from appswitch.linux.process import priority, vitals
+from appswitch.linux.sockets.tcp import reset
 from appswitch.model.address import pack
 from appswitch.model.cluster.gateway import Gateway
 from appswitch.model.options import publication
 from appswitch.model.options.publication import Publication
-from appswitch.peer.tcp import reset
+from appswitch.peer.header.datagram import DATA, TELL, Datagram
 from appswitch.relay.other_hosts.peer_relays import PeerRelays
 from appswitch.relay.recovery import kept_sockets
 from appswitch.table import changes

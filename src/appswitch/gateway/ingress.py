@@ -26,16 +26,17 @@ from ipaddress import ip_address, ip_network
 from appswitch.gateway.context import Context, log_rejection
 from appswitch.gateway.target import Target
 from appswitch.gateway.waiting_client import WaitingClient
-from appswitch.header import balancer
 from appswitch.linux.events import clock
+from appswitch.linux.sockets import tcp
 from appswitch.model.address import pack, unpack
 from appswitch.model.options.exposure import server_address
 from appswitch.model.policy.party import outsider
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import to_instance
-from appswitch.peer import handoff, tcp
+from appswitch.peer import handoff
 from appswitch.peer.dialer import LAST_TIMEOUT, Dialer, State
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
+from appswitch.peer.header import balancer
 from appswitch.peer.header_reader import Inbound
 from appswitch.table.connections.ends import INGRESS
 

@@ -16,7 +16,6 @@ from typing import Any
 from appswitch.gateway.context import Context
 from appswitch.gateway.saved_clients import SavedClients, pin_key
 from appswitch.gateway.target import Target
-from appswitch.header.datagram import ANSWER, DATA, DENIED, NOBODY, Datagram
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import vip_behind
@@ -27,6 +26,7 @@ from appswitch.model.routing.egress import is_local
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 from appswitch.model.telemetry.flow import to_instance
+from appswitch.peer.header.datagram import ANSWER, DATA, DENIED, NOBODY, Datagram
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.packets.packets import FourTuple
 from appswitch.relay.socket_queue import count_send_error, watch_socket

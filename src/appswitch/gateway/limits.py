@@ -9,8 +9,8 @@ from functools import partial
 from typing import NamedTuple
 
 from appswitch.dns.admission import MAX_IN_FLIGHT as MAX_QUERIES
-from appswitch.gateway.splice import MAX_PIPES, Splices
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets.splice import MAX_PIPES, Splices
 from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader
 from appswitch.table.telemetry.counters import Counters

@@ -4,8 +4,8 @@ import os
 import socket
 from contextlib import suppress
 
-from appswitch.channel import codec, messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import codec, messages
+from appswitch.control.channel.codec import Message
 from appswitch.linux.sockets import wrapped
 
 

@@ -4,10 +4,9 @@ import _socket
 import select
 from collections.abc import Callable
 
-from appswitch.gateway.splice import LINGER_TIMEOUT
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.linux.sockets import tcp_queues
-from appswitch.peer import tcp
+from appswitch.linux.sockets import tcp, tcp_queues
+from appswitch.linux.sockets.splice import LINGER_TIMEOUT
 
 
 class WaitingClient:

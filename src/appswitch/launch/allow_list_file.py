@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 
 from appswitch.linux.isolation import untrusted
 from appswitch.model.options import allow_list
-from appswitch.text import saved_text
+from appswitch.util.text import saved_text
 
 MAX_FILE_SIZE = 8 << 20
 

@@ -16,7 +16,7 @@ from functools import partial
 
 from appswitch.launch.confine import LaunchError
 from appswitch.linux.process import companion
-from appswitch.text import diagnostics
+from appswitch.util.text import diagnostics
 
 MAX_REPORTS = 100
 _NAME = "appswitch-deny"

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from appswitch.linux.isolation import untrusted
 from appswitch.model.options.proxy import MAX_PASSWORD_LENGTH
-from appswitch.text import saved_text
+from appswitch.util.text import saved_text
 
 #: Enough for the longest password in UTF-32, and for empty lines after it.
 _MAX_FILE_SIZE = 8 * MAX_PASSWORD_LENGTH

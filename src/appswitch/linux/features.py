@@ -33,7 +33,7 @@ DIRECT_FAILOVER = "direct-failover"
 #: Fast paths for datagrams between hosts (relay/other_hosts/). The second builds on the first.
 UDP_BATCHES = "udp-batches"
 UDP_CORE = "udp-core"
-#: The core's direct calls of OpenSSL for those datagrams (header/libcrypto.py).
+#: The core's direct calls of OpenSSL for those datagrams (peer/header/libcrypto.py).
 LIBCRYPTO = "libcrypto"
 
 

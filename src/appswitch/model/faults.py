@@ -24,7 +24,7 @@ from appswitch.model.identity import DOMAIN, ULA, Identity, Refusal, quoted, vip
 from appswitch.model.options import allow_list
 from appswitch.model.options.allow_list import PortSpans
 from appswitch.model.policy.party import Party
-from appswitch.text.duration import decimal
+from appswitch.util.text.duration import decimal
 
 REFUSE, HANG, DELAY, DNS_FAIL = "refuse", "hang", "delay", "dns-fail"
 #: The effects on new TCP connections, and those on datagrams.

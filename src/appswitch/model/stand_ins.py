@@ -4,7 +4,7 @@ A connection to one becomes a CONNECT for its name. The address is a hash of the
 """
 
 from appswitch.model.address import MAPPED
-from appswitch.text.digest import sha256
+from appswitch.util.text.digest import sha256
 
 #: 253.0.0.0/8 is reserved (RFC 1112, 4), so no site has such an address. Linux treats it as unicast.
 _PREFIX = MAPPED + bytes([253])

@@ -5,7 +5,7 @@ failures. `egress_gateways` and `gateway_dialer` do the same for gateways to the
 
 Inbound, `listening` opens the port of this host at which others reach an instance, `header_reader` reads the client's
 identity, `source_check` helps to verify it, and `handoff` queues the socket for the program. While that queue is full,
-clients wait in `backlog_waiters`. `tcp` has the socket calls of both directions.
+clients wait in `backlog_waiters`.
 
-`client_users` finds the user of a client of this machine.
+`header/` has the formats of the headers. `client_users` finds the user of a client of this machine.
 """

@@ -10,9 +10,9 @@ import socket
 import time
 from contextlib import suppress
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets import end_hold, sock_diag
 from appswitch.linux.sockets.view import view
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds between two listings.
 LISTING_INTERVAL = 0.01

@@ -15,12 +15,12 @@ from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
-from appswitch.header import egress
 from appswitch.model import states
 from appswitch.model.address import ANY, is_v4
 from appswitch.model.marks import GATEWAY4, GATEWAY6, gateway_mark, gateway_of
 from appswitch.model.routing import balance
 from appswitch.model.service import TCP, UDP, Service
+from appswitch.peer.header import egress
 from appswitch.table import changes
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table

@@ -10,11 +10,11 @@ import os
 import time
 from collections.abc import Callable, Iterable
 
-from appswitch.header import egress
 from appswitch.model.cluster.gateway import NO_EGRESS_GATEWAY
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, LAST_TIMEOUT, Dialer
 from appswitch.peer.egress_gateways import THIS_HOST
+from appswitch.peer.header import egress
 from appswitch.peer.hosts import Hosts
 
 #: Seconds to wait for a destination. Linux gives up after 127 s by default (tcp_syn_retries).

@@ -18,9 +18,9 @@ from typing import NamedTuple
 
 from appswitch.linux import features
 from appswitch.linux.sockets.sockopt import SO_PASSRIGHTS, SO_SNDBUFFORCE
+from appswitch.linux.sockets.tcp import RESET_AT_CLOSE
 from appswitch.linux.sockets.view import view
 from appswitch.peer import unix_reset
-from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.connections.ends import TCP, UNIX
 from appswitch.table.telemetry.counters import Counters
 

@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Protocol
 
-from appswitch.header import proxy2
-from appswitch.header.refused import HeaderRefused, Missing, Timeout, Truncated
-from appswitch.peer.tcp import reset
+from appswitch.linux.sockets.tcp import reset
+from appswitch.peer.header import proxy2
+from appswitch.peer.header.refused import HeaderRefused, Missing, Timeout, Truncated
 from appswitch.table.telemetry.counters import Counters
 
 Callback = Callable[[], None]

@@ -10,14 +10,14 @@ import time
 from collections.abc import Collection
 from typing import Final
 
-from appswitch.header.connection import Sender
-from appswitch.header.keys import KeyRing
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import Service
+from appswitch.peer.header.connection import Sender
+from appswitch.peer.header.keys import KeyRing
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds for which a host that did not answer is tried last.
 _FAILURE_PENALTY = 10.0

@@ -8,12 +8,12 @@ import socket
 from collections.abc import Callable
 from functools import partial
 
-from appswitch.header.connection import EPOCH_SIZE
-from appswitch.header.window import MEMORY_SIZE, Windows
 from appswitch.linux.process import vitals
 from appswitch.linux.sockets.ports import bind_in
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.secure import tunnel
+from appswitch.peer.header.connection import EPOCH_SIZE
+from appswitch.peer.header.window import MEMORY_SIZE, Windows
 
 log = logging.getLogger("appswitch.worker")
 

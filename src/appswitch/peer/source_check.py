@@ -1,8 +1,8 @@
 """In a secure cluster, checks a header's client against its source address, which WireGuard ties to one host."""
 
-from appswitch.header.refused import Unauthenticated
 from appswitch.model.policy.party import Party
 from appswitch.model.secure import tunnel
+from appswitch.peer.header.refused import Unauthenticated
 from appswitch.table.store import Table
 
 

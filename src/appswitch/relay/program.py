@@ -15,7 +15,7 @@ from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from typing import NamedTuple
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.firewall.udp_diversion import UdpDiversion
 from appswitch.linux.isolation import other_namespace

@@ -15,14 +15,13 @@ from functools import partial
 from types import ModuleType
 from typing import NoReturn
 
-from appswitch.channel import codec, messages, ping
-from appswitch.channel.codec import Message
-from appswitch.channel.shortage import ShortageRecovery
+from appswitch.control.channel import codec, messages, ping
+from appswitch.control.channel.codec import Message
+from appswitch.control.channel.shortage import ShortageRecovery
 from appswitch.dns import resolv_conf
 from appswitch.dns.admission import QUERIES_PER_TURN
 from appswitch.dns.answers import NameDirectory, decide
 from appswitch.dns.forward import Forwarder, Stats
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events import nonblocking
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device, vnet
@@ -48,6 +47,7 @@ from appswitch.relay.udp.stack import UdpStack
 from appswitch.table import changes
 from appswitch.table.outside.dns_servers import DnsInterception
 from appswitch.table.store import Table
+from appswitch.util.limits.log_limiter import LogLimiter
 
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
 _QUERY_COST = PACKET_BUDGET // QUERIES_PER_TURN

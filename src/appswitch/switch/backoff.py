@@ -3,7 +3,7 @@
 import signal
 from collections import deque
 
-from appswitch.switch.processes import Exit
+from appswitch.linux.process.processes import Exit
 
 #: Seconds until a failed fork is retried.
 FORK_RETRY = 1.0

@@ -9,7 +9,7 @@ import os
 import sys
 from importlib import import_module
 
-from appswitch.installation import interpreter
+from appswitch.util.installation import interpreter
 lazy from appswitch.switch import startup  # not before the user's variables are out of the way
 
 

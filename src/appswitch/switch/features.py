@@ -3,8 +3,8 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
+from appswitch.cluster.router.extension import ClusterSecurity
 from appswitch.relay.container_hooks import ContainerHooks
-from appswitch.router.extension import ClusterSecurity
 from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.supervisor.extension import NewExtensions

@@ -18,16 +18,16 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from appswitch.channel import codec, messages, ping
-from appswitch.channel.codec import Message
 from appswitch.control import last_failure
+from appswitch.control.channel import codec, messages, ping
+from appswitch.control.channel.codec import Message
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.installation import contents, interpreter, pinning
 from appswitch.linux.events import nonblocking
 from appswitch.linux.host import allocator
 from appswitch.linux.isolation import apparmor_label, control_groups
 from appswitch.linux.libc import closing_fd
+from appswitch.linux.process.processes import Exit, fork, kill, reap, set_process_name
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import (
     LAST_EXIT_KEY,
@@ -39,8 +39,8 @@ from appswitch.switch.fd_store import (
     descriptors,
     drop,
 )
-from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name
 from appswitch.trap import core
+from appswitch.util.installation import contents, interpreter, pinning
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -7,8 +7,8 @@ cannot know which port the user meant, so it names all of that worker's. This mo
 import signal
 from collections.abc import Iterable
 
+from appswitch.linux.process.processes import Exit
 from appswitch.model.apps import app_tags
-from appswitch.switch.processes import Exit
 from appswitch.switch.registry import ProgramEntry
 
 #: Seconds for which `status` repeats the advice.

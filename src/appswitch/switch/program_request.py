@@ -22,9 +22,9 @@ from appswitch.model.options import (
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.options.proxy import Proxies, ProxyServer
 from appswitch.model.options.publication import GatewayPort
-from appswitch.text.annotated import fields_of
-from appswitch.text.number import whole
 from appswitch.trap.options import ALLOW, ALWAYS, DENY, KERNEL, NEVER, PTRACE, SECCOMP, UNIX, ProgramOptions, WaitFor
+from appswitch.util.text.annotated import fields_of
+from appswitch.util.text.number import whole
 
 #: The maximum number of characters of a command line that are stored for `appswitch ps`.
 MAX_COMMAND_LENGTH = 4096

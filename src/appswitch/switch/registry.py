@@ -11,7 +11,6 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, NamedTuple
 
-from appswitch import previous_release
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import program_processes
 from appswitch.model import derived_names
@@ -26,7 +25,6 @@ from appswitch.model.options.exposure import Exposure, PublishedSocket
 from appswitch.model.options.publication import GatewayPort, Publication
 from appswitch.model.sandbox import layout
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
-from appswitch.release import NUMBER
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.program_request import ProgramRequest
 from appswitch.switch.user_limits import PER_USER
@@ -34,6 +32,8 @@ from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from appswitch.trap import options as trap_options
 from appswitch.trap.options import ProgramOptions
+from appswitch.util import previous_release
+from appswitch.util.release import NUMBER
 
 #: The key in `ProgramEntry.fds` of the socket to the program's signal tracer.
 SIGNAL_TRACER = "signal_tracer"

@@ -13,19 +13,19 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch import __version__
-from appswitch.channel import messages
 from appswitch.control import last_failure, paths
+from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import features as kernel_features
 from appswitch.linux.isolation import control_groups
 from appswitch.linux.process import forked, priority
+from appswitch.linux.process.processes import close_others
 from appswitch.switch import logfile, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import STOPPING_KEY, FdStore, ProcessLink, StoredItem
 from appswitch.switch.features import Features
 from appswitch.switch.keeper import Keeper, inherited, send
-from appswitch.switch.processes import close_others
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.supervisor import Supervisor

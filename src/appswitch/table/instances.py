@@ -5,12 +5,12 @@ An instance counts only while its program validly claims its name, so conflicts 
 
 from collections.abc import Mapping, Sequence
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model import instance_address
 from appswitch.model.identity import Claim
 from appswitch.model.instance_address import InstanceAddresses, in_family_of
 from appswitch.model.states import OPEN
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The number of lists of instances that a process caches.
 MAX_CACHED_LISTINGS = 64

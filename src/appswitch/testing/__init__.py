@@ -7,20 +7,22 @@
 `network.py` is the API, and `process.py`, `application.py` and `fault.py` are the handles that it returns. A caller
 that runs under AppSwitch can neither start programs nor change the switch, so a *manager* process outside does both
 (`manager.py`, `manager_client.py`). Its parent removes whatever is left when the manager ends (`reaper.py`).
+
+`pytest_plugin/` builds on this API. Pytest loads it, and with it this module, in every run. So the imports are lazy.
 """
 
 import sys
 
-from appswitch.control.errors import SwitchError
+lazy from appswitch.control.errors import SwitchError
 
 if sys.platform == "linux":
-    from appswitch.testing.application import RunningApp
-    from appswitch.testing.fault import ActiveFault
-    from appswitch.testing.network import Network
-    from appswitch.testing.options import RunOptions
-    from appswitch.testing.process import NotReadyError, RunningProgram
+    lazy from appswitch.testing.application import RunningApp
+    lazy from appswitch.testing.fault import ActiveFault
+    lazy from appswitch.testing.network import Network
+    lazy from appswitch.testing.options import RunOptions
+    lazy from appswitch.testing.process import NotReadyError, RunningProgram
 else:
-    from appswitch.testing.other_systems import (
+    lazy from appswitch.testing.other_systems import (
         ActiveFault,
         Network,
         NotReadyError,

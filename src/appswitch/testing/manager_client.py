@@ -22,8 +22,8 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.installation import interpreter
 from appswitch.linux import libc
+from appswitch.util.installation import interpreter
 
 #: The start of the name of each manager's directory.
 DIRECTORY_PREFIX = "appswitch-test-"

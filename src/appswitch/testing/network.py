@@ -40,7 +40,7 @@ from appswitch.testing.options import (
 )
 from appswitch.testing.process import ProcessSpec, RunningProgram, Stream, now
 from appswitch.testing.readiness import Ready, wait_until_ready
-from appswitch.text.listen_address import LOOPBACK
+from appswitch.util.text.listen_address import LOOPBACK
 
 #: Seconds that a program or an application may take to become ready.
 _READY_TIMEOUT = 30.0

@@ -4,8 +4,8 @@ import os
 from collections.abc import Mapping, Sequence
 from typing import Literal, TypedDict
 
-from appswitch.installation import interpreter, script
-from appswitch.text.similar import similar_names
+from appswitch.util.installation import interpreter, script
+from appswitch.util.text.similar import similar_names
 
 StrPath = str | os.PathLike[str]
 Texts = str | Sequence[str]

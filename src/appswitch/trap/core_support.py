@@ -20,15 +20,13 @@ from types import CodeType, FunctionType, ModuleType
 
 import lmdb
 
-from appswitch.header import connection
-from appswitch.header.keys import HeaderKey, KeyRing
-from appswitch.header.window import Windows
 from appswitch.linux import features
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader, Registration
 from appswitch.linux.process import closing as closing_files
 from appswitch.linux.process import epoll, sleepers
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.tcp import socket_of
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls import seccomp
 from appswitch.model.address import pack
@@ -39,8 +37,10 @@ from appswitch.model.service import Service
 from appswitch.model.serving import restricting_values, slow_paths
 from appswitch.peer import handoff
 from appswitch.peer.backlog_waiters import BacklogWaiters
+from appswitch.peer.header import connection
+from appswitch.peer.header.keys import HeaderKey, KeyRing
+from appswitch.peer.header.window import Windows
 from appswitch.peer.hosts import Hosts, Peer
-from appswitch.peer.tcp import socket_of
 from appswitch.table.connections import ends
 from appswitch.table.connections.end_index import EndIndex
 from appswitch.table.connections.ends import Options

@@ -9,7 +9,6 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, NamedTuple, Protocol
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
 from appswitch.model.containers.container import grantee
 from appswitch.model.options.health import COMMAND
@@ -28,6 +27,7 @@ from appswitch.table.outside.outside_names import NameDependency
 from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
+from appswitch.util.limits.bounded_dict import BoundedDict
 lazy from appswitch.table.fault_matching import FaultMatcher
 
 #: The maximum number of cached routes. Beyond it, all are dropped.

@@ -10,8 +10,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from enum import Enum
 from typing import Any, ClassVar
 
-from appswitch.channel.codec import Message
-from appswitch.channel.messages import AttachProgram
+from appswitch.control.channel.codec import Message
+from appswitch.control.channel.messages import AttachProgram
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.trap.options import KERNEL, ProgramOptions

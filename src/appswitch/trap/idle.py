@@ -7,7 +7,7 @@ import json
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.linux.events.timers import Timer
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker

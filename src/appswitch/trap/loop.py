@@ -20,8 +20,8 @@ from dataclasses import replace
 from functools import partial
 from typing import NoReturn
 
-from appswitch.channel import codec, messages, ping
-from appswitch.channel.shortage import ShortageRecovery
+from appswitch.control.channel import codec, messages, ping
+from appswitch.control.channel.shortage import ShortageRecovery
 from appswitch.linux.events import signalfd
 from appswitch.linux.host import allocator
 from appswitch.linux.process import priority

@@ -9,13 +9,13 @@ import time
 from collections.abc import Callable, Iterable, Sized
 from contextlib import suppress
 
-from appswitch.channel import messages
-from appswitch.limits.log_limiter import LogLimiter
+from appswitch.control.channel import messages
 from appswitch.linux.host import memory
 from appswitch.linux.host.memory import Headroom
 from appswitch.table.connections.ends import SocketRecords
 from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.util.limits.log_limiter import LogLimiter
 
 log = logging.getLogger("appswitch.worker")
 

@@ -13,7 +13,7 @@ from collections import Counter
 from contextlib import suppress
 from functools import partial
 
-from appswitch.channel import notices
+from appswitch.control.channel import notices
 from appswitch.linux import libc
 from appswitch.linux.isolation import namespace, program_cgroup, untrusted
 from appswitch.linux.process import credentials, forked, pidfd, procfs, sandbox_parents

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from socket import AF_INET, IPPROTO_TCP, SOCK_STREAM, TCP_CONGESTION
 from typing import Final
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import TCP_ULP
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 MAX_OPTION_SIZE = 1024
 #: Whether these TCP options can be set also depends on the host's modules and rules, so they are not cached.

@@ -13,7 +13,7 @@ from appswitch.model.options.proxy import NO_PROXIES, Proxies
 from appswitch.model.options.publication import GatewayPort
 from appswitch.model.service import KERNEL_LISTENER
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.text.annotated import fields_of, from_json, to_json
+from appswitch.util.text.annotated import fields_of, from_json, to_json
 
 AUTO, TCP, UNIX, NO_UNIX = TRANSPORTS = ProgramSpec.transport.choices
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices

@@ -16,7 +16,6 @@ from functools import partial
 from socket import SOL_SOCKET, socket
 from typing import Protocol
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import features
 from appswitch.linux.arch import NR
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader
@@ -25,6 +24,7 @@ from appswitch.linux.process import closing, namespace_processes, pidfd, procfs,
 from appswitch.linux.process.credentials import SocketOwner
 from appswitch.linux.record_log import RecordLog
 from appswitch.linux.sockets.sockopt import SO_COOKIE, SO_NETNS_COOKIE
+from appswitch.linux.sockets.tcp import reset_on_close
 from appswitch.linux.sockets.view import View, release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.containers.container import Container
@@ -33,7 +33,6 @@ from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.serving.landlock_domains import Domain
 from appswitch.model.serving.slow_paths import DUPLICATES
-from appswitch.peer.tcp import reset_on_close
 from appswitch.trap.addresses.hostname_ports import HostnamePorts
 from appswitch.trap.addresses.port_range import open_range
 from appswitch.trap.answering import answers
@@ -47,6 +46,7 @@ from appswitch.trap.options import ProgramOptions
 from appswitch.trap.signals.failed_calls import FailedCalls
 from appswitch.trap.signals.interruptions import Interruptions
 from appswitch.trap.slow_paths import SlowPaths
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _INT_SIZE = 4
 _TID_BITS = 24

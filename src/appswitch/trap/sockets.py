@@ -12,9 +12,6 @@ from dataclasses import dataclass, field
 from socket import AF_INET, AF_INET6, IPPROTO_IPV6, IPPROTO_TCP, IPV6_V6ONLY, SOL_SOCKET
 from typing import NamedTuple
 
-from appswitch.header.connection import Header
-from appswitch.header.window import Windows
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.libc import libc
 from appswitch.linux.sockets import sockopt
@@ -22,8 +19,11 @@ from appswitch.linux.sockets.sockopt import SO_REUSEADDR
 from appswitch.model.address import is_v4, pack
 from appswitch.model.service import Service
 from appswitch.model.serving.listener_option_table import ON_UNIX, keys_with
+from appswitch.peer.header.connection import Header
+from appswitch.peer.header.window import Windows
 from appswitch.table.connections.ends import Options
 from appswitch.trap.answering.waiting_calls import WaitingCall
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_CACHED_THREADS = 256
 #: The maximum number of clients whose admission is cached for one listener.

@@ -7,8 +7,8 @@ import select
 import socket
 from collections import deque
 
-from appswitch.channel import codec, messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import codec, messages
+from appswitch.control.channel.codec import Message
 from appswitch.linux.sockets.fd_passing import send_with_fds
 from appswitch.trap.events import Events
 

@@ -23,6 +23,7 @@ from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.process import epoll, procfs
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.sockets.sockopt import TCP_CLOSE, TCP_LISTEN
+from appswitch.linux.sockets.tcp import state_of
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.identity import Tags
 from appswitch.model.service import TCP, Service
@@ -33,7 +34,6 @@ from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import SocketRecord, SocketRecords
 from appswitch.table.containers.blocked_hosts import BlockedHosts
 from appswitch.table.outside.dns_servers import DnsInterception

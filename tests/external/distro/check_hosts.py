@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.router import membership
+from appswitch.cluster.router import membership
 from external.distro.cluster import GATEWAY_ADDRESS, OUTSIDE_ADDRESS, Cluster, Host
 from external.distro.machine import Machine
 from external.distro.users import FOLDER, NATIVE, RUN, SERVE

@@ -17,7 +17,7 @@ from packages.system import VERSION
 
 from appswitch import __version__
 from appswitch.cli.main import COMMANDS
-from appswitch.release import PREVIOUS_VERSION
+from appswitch.util.release import PREVIOUS_VERSION
 from external.installed import previous, systems
 from external.installed.systems import CHECKOUT, INSTALL, SOURCES, System, package
 from external.programs import pages

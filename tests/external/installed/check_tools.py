@@ -172,7 +172,7 @@ def test_the_map(switch: Switch, home: Home) -> None:
     browser = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPCookieProcessor())
     with browser.open(link[0]) as response:
         page = link[1] + response.headers["Refresh"].partition("url=")[2]
-    for name in (*os.listdir(CHECKOUT / "src/appswitch/ui/page"), "dagre.min.js", "v1/status"):
+    for name in (*os.listdir(CHECKOUT / "src/appswitch/cli/ui/page"), "dagre.min.js", "v1/status"):
         with browser.open(page + name) as response:
             assert response.read(), name
 

@@ -13,8 +13,8 @@ import openapi_spec_validator
 import pytest
 
 from appswitch.client import ApiError, Client, GapWarning
+from appswitch.cluster.router.other_hosts import ON_BEHALF
 from appswitch.control.requests import ListFlows
-from appswitch.router.other_hosts import ON_BEHALF
 from appswitch.switch.api.routes import ROUTES, ApiRoute, follow
 from support.hosts import Hosts
 from support.modes import MODES, MYSELF, ORDINARY, Person

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 from selenium.webdriver.common.keys import Keys
 
+from appswitch.cli.ui.site import MapSite
 from appswitch.client import ApiError
 from appswitch.switch.api.web import HttpServer
-from appswitch.ui.site import MapSite
 from support.needs import need
 from support.program import DEADLINE, wait_until
 from support.released import Command

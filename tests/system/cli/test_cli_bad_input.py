@@ -21,8 +21,8 @@ from appswitch.model.identity import Refusal, check_address, check_name, check_t
 from appswitch.switch.program_request import check_request
 from appswitch.switch.settings.cluster import resolve_membership
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec
-from appswitch.text import number
-from appswitch.text.diagnostics import one_line
+from appswitch.util.text import number
+from appswitch.util.text.diagnostics import one_line
 
 COMMANDS: list[Command] = [load(name) for name in cli_main.COMMANDS]
 #: What arguments can be: any bytes but zero, undecodable ones as surrogates.

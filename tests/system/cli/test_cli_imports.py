@@ -16,8 +16,9 @@ from support import modes
 
 PROGRAM = Path(__file__).with_name("src") / "loaded_modules.py"
 #: All other packages belong to the switch.
-CLIENT_PACKAGES = {"__main__", "cli", "control", "installation", "launch", "linux", "model", "text"}
-CLIENT_PACKAGES |= {"previous_release", "release"}
+CLIENT_PACKAGES = {"__main__", "cli", "control", "launch", "linux", "model", "util"}
+#: So do these parts of them.
+NOT_FOR_CLIENTS = ("cli.ui", "control.channel", "util.formats", "util.limits")
 
 
 def loaded_by(*lines, run_dir, stdout=subprocess.DEVNULL):
@@ -29,7 +30,7 @@ def loaded_by(*lines, run_dir, stdout=subprocess.DEVNULL):
 
 def of_the_switch(modules):
     own = {name.removeprefix("appswitch.") for name in modules if name.startswith("appswitch.")}
-    return {name for name in own if name.partition(".")[0] not in CLIENT_PACKAGES}
+    return {name for name in own if name.partition(".")[0] not in CLIENT_PACKAGES or name.startswith(NOT_FOR_CLIENTS)}
 
 
 @pytest.mark.parametrize("form", ["{} --help", "{} -h", "help {}", "completion --words -- {} -"])

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.installation import contents
-from appswitch.installation.interpreter import DEBUG_VARIABLE
+from appswitch.util.installation import contents
+from appswitch.util.installation.interpreter import DEBUG_VARIABLE
 from support import modes
 from support.released import Versions, use
 

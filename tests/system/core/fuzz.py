@@ -18,12 +18,12 @@ from pathlib import Path
 
 import build_core
 
-from appswitch.header.connection import Sender
 from appswitch.linux.process import procmem
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.policy.party import Party
+from appswitch.peer.header.connection import Sender
 from appswitch.table.connections.ends import SocketRecord
 from appswitch.trap import core_support
 from appswitch.trap.answering.waiting_calls import WaitingCall

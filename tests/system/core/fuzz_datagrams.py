@@ -17,11 +17,6 @@ from math import inf
 from pathlib import Path
 from unittest import mock
 
-from appswitch.header import datagram, libcrypto, parts
-from appswitch.header.datagram import ANSWER, DATA, FIRST, REST, Datagram
-from appswitch.header.keys import KeyRing
-from appswitch.header.refused import Unauthenticated
-from appswitch.header.window import Windows
 from appswitch.linux import features
 from appswitch.linux.network import device, vnet
 from appswitch.linux.sockets import buffers, udp_offload
@@ -30,6 +25,11 @@ from appswitch.model.address import pack
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.policy.party import Party
 from appswitch.model.service import PeerEndpoint, instance_number
+from appswitch.peer.header import datagram, libcrypto, parts
+from appswitch.peer.header.datagram import ANSWER, DATA, FIRST, REST, Datagram
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.refused import Unauthenticated
+from appswitch.peer.header.window import Windows
 from appswitch.relay.other_hosts import peer_relays, remote_conversations
 from appswitch.relay.other_hosts.path_limits import PathLimit, _Path
 from appswitch.relay.other_hosts.peer_relays import RemotePeer

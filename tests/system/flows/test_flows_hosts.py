@@ -11,11 +11,11 @@ from unittest.mock import Mock
 
 import pytest
 
+from appswitch.cluster.gossip.node import Node
+from appswitch.cluster.gossip.settings import NodeSettings
+from appswitch.cluster.router import other_hosts
+from appswitch.cluster.router.host_queries import HostQueries
 from appswitch.control.paths import RunDir
-from appswitch.gossip.node import Node
-from appswitch.gossip.settings import NodeSettings
-from appswitch.router import other_hosts
-from appswitch.router.host_queries import HostQueries
 from support.modes import ORDINARY_ID
 from support.policies import SERVE, apply, outcome
 from support.program import wait_until

@@ -9,13 +9,13 @@ from random import Random
 
 import pytest
 
+from appswitch.cluster.router import other_hosts
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.validation import parse
 from appswitch.linux.events import clock
 from appswitch.model.telemetry import event
 from appswitch.model.telemetry.flow import Flow
-from appswitch.router import other_hosts
 from appswitch.switch.queries import history, traffic
 from appswitch.switch.queries.view import View
 from appswitch.table.store import Table

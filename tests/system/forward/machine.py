@@ -5,7 +5,7 @@ import socket
 
 import pytest
 
-from appswitch.peer.tcp import reset
+from appswitch.linux.sockets.tcp import reset
 from support.modes import ORDINARY
 from support.program import DEADLINE, wait_until
 

@@ -12,9 +12,8 @@ import pytest
 from appswitch.features.forward import protocol, stream, tunnel
 from appswitch.features.forward.protocol import HEADER, FrameKind
 from appswitch.features.forward.tunnel import Tunnel
-from appswitch.gateway import splice
-from appswitch.linux.sockets import tcp_queues
-from appswitch.peer.tcp import has_failed, reset
+from appswitch.linux.sockets import splice, tcp_queues
+from appswitch.linux.sockets.tcp import has_failed, reset
 from system.gateway.bench import Bench
 
 

@@ -6,8 +6,8 @@ from contextlib import ExitStack, suppress
 
 import pytest
 
-from appswitch.gateway.splice import Splices
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets.splice import Splices
 from support.program import DEADLINE
 
 

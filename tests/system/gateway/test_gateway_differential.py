@@ -7,9 +7,8 @@ from random import Random
 
 import pytest
 
-from appswitch.gateway import splice
-from appswitch.linux.sockets import tcp_queues
-from appswitch.peer.tcp import reset
+from appswitch.linux.sockets import splice, tcp_queues
+from appswitch.linux.sockets.tcp import reset
 from system.gateway.bench import bench
 
 __all__ = ["bench"]

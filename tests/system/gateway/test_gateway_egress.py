@@ -10,11 +10,11 @@ from socket import SOCK_DGRAM, SOCK_STREAM
 import dnslib
 import pytest
 
-from appswitch.header import egress
-from appswitch.header.connection import Sender
-from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
+from appswitch.peer.header import egress
+from appswitch.peer.header.connection import Sender
+from appswitch.peer.header.keys import KeyRing
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from support.program import DEADLINE, wait_until

@@ -11,7 +11,7 @@ from contextlib import ExitStack, nullcontext
 
 import pytest
 
-from appswitch.header.proxy2 import SIGNATURE
+from appswitch.peer.header.proxy2 import SIGNATURE
 from support.constants import environment_with
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until

@@ -9,8 +9,8 @@ from socket import SOCK_DGRAM, SOCK_STREAM
 
 import pytest
 
-from appswitch.header import proxy2
 from appswitch.model.address import pack
+from appswitch.peer.header import proxy2
 from support import modes
 from support.program import wait_until
 from system.gateway.edge import BALANCER, GATEWAY, OUTSIDE4, SERVE, echoes, exposed

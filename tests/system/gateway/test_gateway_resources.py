@@ -8,12 +8,12 @@ from contextlib import ExitStack, contextmanager
 import pytest
 
 from appswitch.cluster import keys
-from appswitch.header import egress
-from appswitch.header.connection import Sender
-from appswitch.header.keys import KeyRing
+from appswitch.linux.sockets.tcp import reset
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
-from appswitch.peer.tcp import reset
+from appswitch.peer.header import egress
+from appswitch.peer.header.connection import Sender
+from appswitch.peer.header.keys import KeyRing
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, OUTSIDE4, await_open, echoes
 from system.gateway.ports import real_port

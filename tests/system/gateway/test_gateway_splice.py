@@ -8,10 +8,8 @@ from contextlib import suppress
 
 import pytest
 
-from appswitch.gateway import splice
-from appswitch.linux.sockets import tcp_queues
-from appswitch.peer import tcp
-from appswitch.peer.tcp import reset
+from appswitch.linux.sockets import splice, tcp, tcp_queues
+from appswitch.linux.sockets.tcp import reset
 from system.gateway.bench import bench
 
 __all__ = ["bench"]

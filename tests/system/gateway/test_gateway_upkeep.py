@@ -10,13 +10,13 @@ import pytest
 
 from appswitch.cluster import keys
 from appswitch.gateway import egress_datagrams
-from appswitch.header import egress
-from appswitch.header.connection import Sender
-from appswitch.header.keys import KeyRing
-from appswitch.header.window import MAX_SENDERS
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
+from appswitch.peer.header import egress
+from appswitch.peer.header.connection import Sender
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.window import MAX_SENDERS
 from appswitch.relay.recovery.kept_sockets import KeptSockets
 from support.hosts import GOSSIP
 from support.program import DEADLINE, wait_until

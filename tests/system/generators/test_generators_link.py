@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from appswitch.channel import tracer_protocol as protocol
+from appswitch.control.channel import tracer_protocol as protocol
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving.wait_budget import GUEST_SHARE, MAX_CREDIT, MIN_WAIT, WaitBudget

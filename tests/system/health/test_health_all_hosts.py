@@ -12,10 +12,10 @@ import pytest
 from appswitch.cli import ask
 from appswitch.cli.commands import key
 from appswitch.cli.parsing import options
+from appswitch.cluster.gossip.member import MemberState
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.ring import name_of as key_name
-from appswitch.gossip.member import MemberState
-from appswitch.router import key_changes
+from appswitch.cluster.router import key_changes
 from support.hosts import Hosts
 from support.modes import ORDINARY
 from support.program import wait_until

@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.features.sandbox.supervisor.replaced_files import ReplacedFiles
 from appswitch.linux.events import inotify, nonblocking
 from appswitch.linux.libc import closing_fd

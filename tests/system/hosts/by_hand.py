@@ -8,13 +8,13 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
-from appswitch.header.connection import Sender
-from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack, unpack
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Claim
 from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
+from appswitch.peer.header.connection import Sender
+from appswitch.peer.header.keys import KeyRing
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until
@@ -32,7 +32,7 @@ def node_of(host: Host, /, **changes: Any) -> LocalNode:
 
 
 def up(host: Host, /, *options: str, senders: int | None = None, **changes: Any) -> None:
-    """Start a switch that takes itself for a member; `changes` to its Node. `senders`: see header.window.SENDERS."""
+    """Start a switch that takes itself for a member; `changes` to its Node. `senders`: see peer.header.window."""
     python = host._command(host.mode.switch_owner).with_name("python")
     words = [str(python), str(_UP), json.dumps(node_of(host, **changes).document()), str(senders or 0), "up", *options]
     program = host.start(words, "up", host.mode.switch_owner)

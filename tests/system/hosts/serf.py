@@ -4,9 +4,9 @@ import base64
 import socket
 from typing import Any
 
-from appswitch.gossip.envelope import Envelope
-from appswitch.gossip.seal import SealingKeys
-from appswitch.gossip.wire import Message, encode
+from appswitch.cluster.gossip.envelope import Envelope
+from appswitch.cluster.gossip.seal import SealingKeys
+from appswitch.cluster.gossip.wire import Message, encode
 from support.hosts import PATIENCE, Host
 from support.program import wait_until
 from unit.gossip.serf import Agent

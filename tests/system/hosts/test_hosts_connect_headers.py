@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.header import window
 from appswitch.model.service import Service
+from appswitch.peer.header import window
 from appswitch.trap.inbound import arrivals
 from support import modes
 from support.constants import environment_with

@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch import release
+from appswitch.util import release
 from support.constants import environment_with
 from support.policies import apply, rule
 from support.program import wait_until
@@ -55,7 +55,7 @@ def test_an_older_host_cannot_join_until_it_has_the_previous_release(hosts, too_
 def test_a_much_newer_host_cannot_join(hosts, tmp_path):
     today, new = hosts(2)
     found_plain(today)
-    said = refused_join(new, today.token(), env=environment_with(tmp_path, {"release.NUMBER": release.NUMBER + 2}))
+    said = refused_join(new, today.token(), env=environment_with(tmp_path, {"util.release.NUMBER": release.NUMBER + 2}))
     assert "host h2 is more than one release newer than this cluster: upgrade the cluster" in said
     assert "token" not in said
 

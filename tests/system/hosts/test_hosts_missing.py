@@ -13,7 +13,7 @@ pytestmark = pytest.mark.extended
 
 #: A sitecustomize.py with which gossip forgets a host after a second in place of a day.
 SHORT_DAY = """
-from appswitch.gossip import settings
+from appswitch.cluster.gossip import settings
 object.__setattr__(settings.LOCAL, "forget_dead", 1.0)
 """
 

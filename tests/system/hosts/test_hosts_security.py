@@ -10,12 +10,12 @@ import pytest
 
 from appswitch.cluster import token as tokens
 from appswitch.cluster.keys import HEADER, derive
-from appswitch.header.connection import Header, encode
-from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
+from appswitch.peer.header.connection import Header, encode
+from appswitch.peer.header.keys import KeyRing
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until

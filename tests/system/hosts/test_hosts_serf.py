@@ -10,12 +10,12 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from appswitch.cluster import replica
+from appswitch.cluster.gossip import stream_framing, tags
+from appswitch.cluster.gossip.member import MemberState
+from appswitch.cluster.gossip.seal import SealingKeys
+from appswitch.cluster.gossip.serf import VERSIONS
+from appswitch.cluster.gossip.wire import Alive, Dead, MemberEntry, PushPull, Suspect, UserData, encode
 from appswitch.cluster.serf import PORT
-from appswitch.gossip import stream_framing, tags
-from appswitch.gossip.member import MemberState
-from appswitch.gossip.seal import SealingKeys
-from appswitch.gossip.serf import VERSIONS
-from appswitch.gossip.wire import Alive, Dead, MemberEntry, PushPull, Suspect, UserData, encode
 from support.hosts import PATIENCE, Host, Hosts
 from support.program import wait_until
 from system.hosts.serf import Serf, await_seen, await_shown, shown

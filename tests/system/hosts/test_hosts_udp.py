@@ -9,12 +9,12 @@ import pytest
 
 from appswitch.cluster import token as tokens
 from appswitch.cluster.keys import HEADER, derive
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram
-from appswitch.header.keys import KeyRing
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
 from appswitch.model.service import UDP, Service
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram
+from appswitch.peer.header.keys import KeyRing
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until

@@ -3,8 +3,7 @@
 import select
 import socket
 
-from appswitch.linux.sockets import placeholder
-from appswitch.peer import tcp
+from appswitch.linux.sockets import placeholder, tcp
 from support.program import wait_until
 
 

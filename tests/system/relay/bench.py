@@ -6,7 +6,7 @@ from collections import Counter
 from pathlib import Path
 from types import ModuleType
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.relay.packets import packets

@@ -18,8 +18,8 @@ from typing import Any
 import dnslib
 import pytest
 
-from appswitch.channel import codec, messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import codec, messages
+from appswitch.control.channel.codec import Message
 from appswitch.table.telemetry import counters
 from support.ports import udp_and_tcp
 from support.program import DEADLINE, wait_until

@@ -9,15 +9,15 @@ from typing import Any
 
 import pytest
 
-from appswitch.channel.messages import AttachDevice
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram
+from appswitch.control.channel.messages import AttachDevice
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.network import device
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import UDP, PeerEndpoint
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram
 from appswitch.relay.other_hosts import receiver_queries
 from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import (

@@ -4,11 +4,11 @@ import ipaddress
 import struct
 from types import SimpleNamespace
 
-from appswitch.header.datagram import DATA, Datagram
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
+from appswitch.peer.header.datagram import DATA, Datagram
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import Reason

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.channel import codec, messages
-from appswitch.header.datagram import ANSWER, DATA, Datagram
+from appswitch.control.channel import codec, messages
 from appswitch.linux.network import device
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
+from appswitch.peer.header.datagram import ANSWER, DATA, Datagram
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.packets import packets
 from appswitch.relay.relay import NEW_CONVERSATION_COST, PACKET_BUDGET

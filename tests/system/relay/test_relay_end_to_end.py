@@ -12,7 +12,7 @@ from typing import Any
 import dnslib
 import pytest
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from support import needs
 from support.program import DEADLINE
 

@@ -9,16 +9,16 @@ from contextlib import closing
 import dnslib
 import pytest
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.dns.inquiries import Send
-from appswitch.header import datagram as header
-from appswitch.header.keys import KeyRing
-from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.cluster import refusal_lease
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.policy.party import Party
 from appswitch.model.service import instance_number
+from appswitch.peer.header import datagram as header
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.window import Windows
 from appswitch.relay.dns import grants, recent_answers
 from appswitch.relay.egress import sockets
 from appswitch.relay.other_hosts import socket_queries

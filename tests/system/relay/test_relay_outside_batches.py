@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.linux.events import nonblocking
 from appswitch.linux.network import device, vnet
 from appswitch.linux.sockets import udp_offload

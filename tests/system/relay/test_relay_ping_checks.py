@@ -5,12 +5,12 @@ from unittest.mock import Mock
 
 import pytest
 
-from appswitch.header import datagram
 from appswitch.model.address import pack
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import PeerEndpoint
+from appswitch.peer.header import datagram
 from appswitch.relay.ping.names import NameDecisions, PingedName
 from appswitch.relay.ping.other_hosts import MARKER, PingQueries
 from appswitch.relay.program import RelayProgram

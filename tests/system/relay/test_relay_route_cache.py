@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.document.reader import read

@@ -11,8 +11,8 @@ from types import MappingProxyType, SimpleNamespace
 import dnslib
 import pytest
 
-from appswitch.channel import codec, messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import codec, messages
+from appswitch.control.channel.codec import Message
 from appswitch.dns import admission, resolv_conf
 from appswitch.linux.network import device
 from appswitch.relay.dns import backlog, resolver_file

@@ -7,7 +7,7 @@ import pytest
 from appswitch.features.sandbox.launch.enter import Sandbox
 from appswitch.model.sandbox import environment
 from appswitch.model.sandbox.request import SandboxError, SandboxRequest
-from appswitch.text import command_line
+from appswitch.util.text import command_line
 from support import modes
 from support.launcher import launcher_of, with_compiled_parts, without_python
 from support.program import wait_until

@@ -6,9 +6,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.cluster import keys
-from appswitch.gossip.envelope import Envelope
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.seal import SealingKeys
+from appswitch.cluster.gossip.envelope import Envelope
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.seal import SealingKeys
 
 #: WireGuard's messages begin with their type. The two of a handshake have an ephemeral public key at these offsets.
 _WIREGUARD_KEY_OFFSETS = {b"\1\0\0\0": 8, b"\2\0\0\0": 12}

@@ -18,19 +18,19 @@ import pytest
 
 from appswitch.cluster import keys, policy_heads
 from appswitch.cluster import token as token_text
+from appswitch.cluster.gossip.node import Node
+from appswitch.cluster.gossip.settings import NodeSettings
 from appswitch.cluster.replica import Replica
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router import tls
 from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.features.secure.trust import signing
-from appswitch.gossip.node import Node
-from appswitch.gossip.settings import NodeSettings
-from appswitch.header import connection
 from appswitch.model.address import pack
 from appswitch.model.cluster.gateway import Gateway
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.versions import Version, id_of
 from appswitch.model.service import PeerEndpoint
+from appswitch.peer.header import connection
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from support.delay import slow_link

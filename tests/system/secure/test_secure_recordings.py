@@ -8,7 +8,7 @@ from base64 import b64encode
 
 import pytest
 
-from appswitch.router import membership
+from appswitch.cluster.router import membership
 from support.program import wait_until
 from system.secure import using
 from system.secure.recordings import Recording

@@ -9,10 +9,10 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from appswitch.header import connection, datagram, egress
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
 from appswitch.model.secure import tunnel
+from appswitch.peer.header import connection, datagram, egress
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from support.hosts import PATIENCE, Hosts

@@ -8,11 +8,11 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from appswitch.cluster import keys
+from appswitch.cluster.router import membership
 from appswitch.features.secure.files import trust_file
 from appswitch.features.secure.router.identity import HostCredentials
-from appswitch.header.keys import KeyRing
 from appswitch.model.secure import tunnel
-from appswitch.router import membership
+from appswitch.peer.header.keys import KeyRing
 from appswitch.table.store import Table
 from support.hosts import PATIENCE
 from support.needs import need

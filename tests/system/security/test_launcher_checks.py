@@ -167,7 +167,9 @@ def test_the_switch_validates_its_requests(switch: Switch, appswitch_command) ->
 
 def test_no_request_makes_the_supervisor_import() -> None:
     """These are what the parsing code imports on use."""
-    modules = [f"appswitch.{name}" for name in ("text.duration", "text.number", "model.identity", "model.address")]
+    modules = [
+        f"appswitch.{name}" for name in ("util.text.duration", "util.text.number", "model.identity", "model.address")
+    ]
     script = f"import sys, appswitch.switch.supervisor.supervisor; assert sys.modules.keys() >= set({modules})"
     subprocess.run([sys.executable, "-c", script], check=True)
 

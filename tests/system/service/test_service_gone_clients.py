@@ -10,9 +10,9 @@ import pytest
 
 from appswitch.control.paths import RunDir
 from appswitch.linux.sockets import end_hold, sock_diag
+from appswitch.linux.sockets.tcp import has_unread_data, is_established, reset
 from appswitch.model.address import pack
 from appswitch.peer.client_users import ClientUsers
-from appswitch.peer.tcp import has_unread_data, is_established, reset
 from appswitch.table.store import Table
 from support import modes
 from support.constants import environment_with

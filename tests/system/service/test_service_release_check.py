@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from appswitch import release
 from appswitch.control.paths import RunDir
+from appswitch.util import release
 from support import modes, upgrading
 from support.program import wait_until
 from support.released import Versions, use
@@ -28,7 +28,7 @@ def assert_served(switch):
 def later_release(public, steps):
     """Install a copy of this version that poses as a later release."""
     place = upgrading.install(Path(tempfile.mkdtemp(dir=public)), f"{90 + steps}.0")
-    file = place / "appswitch/release.py"
+    file = place / "appswitch/util/release.py"
     file.write_text(file.read_text().replace(f"NUMBER = {release.NUMBER}", f"NUMBER = {release.NUMBER + steps}"))
     return place
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 import appswitch
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from support import modes
 from support.program import DEADLINE, wait_until
 from support.switch import Switch

@@ -8,8 +8,8 @@ import pytest
 from appswitch.control import last_failure
 from appswitch.control.client import TIMEOUT
 from appswitch.control.paths import RunDir
+from appswitch.linux.process.processes import Exit
 from appswitch.switch.backoff import MAX_CRASHES, STABLE_AFTER, RestartBackoff, Throttle
-from appswitch.switch.processes import Exit
 
 KILLED, SEGFAULT = Exit(-signal.SIGKILL), Exit(-signal.SIGSEGV)
 

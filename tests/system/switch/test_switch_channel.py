@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.identity import Identity
 from appswitch.model.options.exposure import PublishedSocket

@@ -4,7 +4,7 @@ import os
 import socket
 from pathlib import Path
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.peer.handoff import Peers
 from appswitch.switch.supervisor.children.child import PidRing, receive, receive_remaining
 

@@ -9,8 +9,8 @@ from collections.abc import Callable
 
 import pytest
 
-from appswitch.channel import codec
-from appswitch.channel.messages import Keep
+from appswitch.control.channel import codec
+from appswitch.control.channel.messages import Keep
 from appswitch.model.options.exposure import PublishedSocket
 from appswitch.switch.fd_store import StoredItem, with_prefix
 from appswitch.switch.loop import SupervisorLoop

@@ -11,10 +11,10 @@ from types import SimpleNamespace
 import pytest
 
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router import joining, membership
+from appswitch.cluster.router.membership import Membership
 from appswitch.cluster.serf import SerfSettings
 from appswitch.control.errors import SwitchError
-from appswitch.router import joining, membership
-from appswitch.router.membership import Membership
 from appswitch.switch import address_range
 from appswitch.switch.settings.cluster import resolve_membership
 from appswitch.switch.settings.spec import ClusterSpec

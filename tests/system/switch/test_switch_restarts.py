@@ -33,7 +33,8 @@ if "daemon.succeed" in " ".join(sys.orig_argv):
         time.sleep(0.01)
     if is_on("broken-exec"):
         os._exit(4)
-from appswitch.switch import backoff, processes
+from appswitch.switch import backoff
+from appswitch.linux.process import processes
 backoff.MIN_DELAY = 0.005
 def set_process_name(name, real=processes.set_process_name):
     if is_on(name):

@@ -144,10 +144,11 @@ def test_unused_it_imports_and_starts_nothing(project: Project) -> None:
         "import os, sys\n"
         "def test_it():\n"
         "    loaded = {name for name in sys.modules if 'appswitch.' in name}\n"
-        "    assert loaded == {'appswitch.pytest_plugin', 'appswitch.pytest_plugin.opt_out'}\n"
+        "    plugin = 'appswitch.testing.pytest_plugin'\n"
+        "    assert loaded == {'appswitch.testing', plugin, f'{plugin}.opt_out'}\n"
         "    assert not [name for name in os.environ if 'APPSWITCH' in name and name != 'APPSWITCH_WITHOUT']\n"
-        "    import appswitch.formats\n"
-        "    assert 'pytest' not in repr(appswitch.formats.__loader__)\n"
+        "    import appswitch.util.formats\n"
+        "    assert 'pytest' not in repr(appswitch.util.formats.__loader__)\n"
     )
     del project.environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"]
     assert "appswitch:" not in project.run(status=0)
@@ -288,7 +289,7 @@ def test_another_system_builds_a_wheel_without_compiled_parts(project: Project) 
 def test_settings_take_numbers_and_comments(project: Project, name: str, text: str) -> None:
     (project.path / name).write_text(text)
     (project.path / "test_it.py").write_text(
-        "from appswitch.pytest_plugin.outside import access\n"
+        "from appswitch.testing.pytest_plugin.outside import access\n"
         "def test_it(pytestconfig): assert access(pytestconfig) == (('a.example',), ('1', '2'))\n"
     )
     assert " 1 passed in " in project.run(status=0)

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch import formats
+from appswitch.util import formats
 
 pytestmark = pytest.mark.slow
 

@@ -10,9 +10,8 @@ from unittest.mock import MagicMock
 
 import pytest
 
-from appswitch.linux.sockets import placeholder
+from appswitch.linux.sockets import placeholder, tcp
 from appswitch.model.address import pack
-from appswitch.peer import tcp
 from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.transports.background import BackgroundConnect

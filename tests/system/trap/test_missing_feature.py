@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.sockets import sock_diag
 from appswitch.linux.syscalls.seccomp import Call

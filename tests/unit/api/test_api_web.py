@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from appswitch.control.paths import RunDir
 from appswitch.switch.api import routes, server, web
-from appswitch.text import listen_address
+from appswitch.util.text import listen_address
 from support.program import DEADLINE, wait_until
 
 

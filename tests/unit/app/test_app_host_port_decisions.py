@@ -7,7 +7,7 @@ import pytest
 
 from appswitch.app import host_ports as plan_ports
 from appswitch.app.file import loader
-from appswitch.channel import notices
+from appswitch.control.channel import notices
 from appswitch.control.errors import SwitchError
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.options import decide

@@ -5,7 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from appswitch.channel import notices, runner_socket
+from appswitch.control.channel import notices, runner_socket
 
 UID = os.geteuid()
 

@@ -14,7 +14,7 @@ from appswitch.cli.profiles import files as profiles
 from appswitch.cli.settings import file as settings_file
 from appswitch.control.errors import SwitchError
 from appswitch.launch import allow_list_file, password_file
-from appswitch.text import saved_text
+from appswitch.util.text import saved_text
 
 
 def engine_settings(engine: str) -> Callable[[str], object]:

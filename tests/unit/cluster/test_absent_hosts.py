@@ -7,12 +7,12 @@ import pytest
 
 from appswitch.cluster import absent_hosts
 from appswitch.cluster.absent_hosts import AbsentHosts, removals_to_publish
+from appswitch.cluster.gossip.member import Member, MemberState
 from appswitch.cluster.ring import Ring
-from appswitch.gossip.member import Member, MemberState
-from appswitch.router.extension import ClusterNetwork
-from appswitch.router.members import Members
-from appswitch.router.membership import Membership
-from appswitch.router.retries import HOSTS_PER_ROUND, RetryOrder
+from appswitch.cluster.router.extension import ClusterNetwork
+from appswitch.cluster.router.members import Members
+from appswitch.cluster.router.membership import Membership
+from appswitch.cluster.router.retries import HOSTS_PER_ROUND, RetryOrder
 from appswitch.table.cluster.records import FORGOTTEN, HostRecord
 
 pytestmark = pytest.mark.slow

@@ -3,7 +3,7 @@
 import pytest
 
 from appswitch.cluster import keys
-from appswitch.header.keys import HeaderKey
+from appswitch.peer.header.keys import HeaderKey
 
 pytestmark = pytest.mark.security
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from appswitch import previous_release, release
 from appswitch.model.cluster import host_release
+from appswitch.util import previous_release, release
 
 pytestmark = pytest.mark.security
 

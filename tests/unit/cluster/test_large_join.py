@@ -6,19 +6,19 @@ import socket
 from contextlib import closing
 from unittest import mock
 
-from appswitch.channel import messages
 from appswitch.cluster import rows
+from appswitch.cluster.gossip.member import Member, MemberEvent, MemberState
 from appswitch.cluster.member_list import MemberList
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router.extension import ClusterNetwork
+from appswitch.cluster.router.members import Members
+from appswitch.cluster.router.membership import Membership
+from appswitch.cluster.router.router import Router
 from appswitch.cluster.wire import pack
+from appswitch.control.channel import messages
 from appswitch.control.paths import RunDir
-from appswitch.gossip.member import Member, MemberEvent, MemberState
 from appswitch.model.identity import Claim
-from appswitch.router.extension import ClusterNetwork
-from appswitch.router.members import Members
-from appswitch.router.membership import Membership
-from appswitch.router.router import Router
 from appswitch.switch.features import Features
 from appswitch.table import claims
 from appswitch.table.store import Table

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from appswitch.cluster import policy_heads
+from appswitch.cluster.router.policy_gate import PolicyGate
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.model.address import pack
 from appswitch.model.cluster.gateway import Gateway
@@ -14,7 +15,6 @@ from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim
 from appswitch.model.policy.party import Party
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.router.policy_gate import PolicyGate
 from appswitch.table.cluster import gateways
 from appswitch.table.policy import USERS
 from support.policies import enforce, owner

@@ -8,8 +8,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from appswitch.router import reachability
-from appswitch.router.membership import HostAddresses
+from appswitch.cluster.router import reachability
+from appswitch.cluster.router.membership import HostAddresses
 
 OUTER = "192.0.2.3"
 

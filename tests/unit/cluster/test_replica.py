@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 from appswitch.cluster import replica, wire
+from appswitch.cluster.gossip import checksums
+from appswitch.cluster.gossip.settings import GossipLimits
 from appswitch.cluster.replica import Effects, MalformedUpdate, Replica, first_epoch
-from appswitch.gossip import checksums
-from appswitch.gossip.settings import GossipLimits
 
 pytestmark = pytest.mark.slow
 

@@ -10,19 +10,19 @@ from unittest.mock import Mock
 import pytest
 
 from appswitch.cluster import rows
+from appswitch.cluster.gossip import wire
+from appswitch.cluster.gossip.queries import Queries
+from appswitch.cluster.gossip.refused import Rejected
 from appswitch.cluster.mirror import Mirror
+from appswitch.cluster.router import replication
+from appswitch.cluster.router.extension import ClusterSecurity
+from appswitch.cluster.router.host_queries import HostQueries
 from appswitch.cluster.wire import CHANGE, pack
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.gossip import wire
-from appswitch.gossip.queries import Queries
-from appswitch.gossip.refused import Rejected
-from appswitch.header.refused import Unauthenticated
 from appswitch.model.service import PeerEndpoint
+from appswitch.peer.header.refused import Unauthenticated
 from appswitch.peer.source_check import check_source
-from appswitch.router import replication
-from appswitch.router.extension import ClusterSecurity
-from appswitch.router.host_queries import HostQueries
 from appswitch.table.store import Table
 from support.program import DEADLINE
 

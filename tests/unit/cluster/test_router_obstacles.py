@@ -13,17 +13,17 @@ from types import SimpleNamespace
 
 import pytest
 
+from appswitch.cluster.gossip import serf, sockets
+from appswitch.cluster.gossip.settings import LOCAL
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router import host_queries, joining, membership, own_address
+from appswitch.cluster.router import serf as serf_member
+from appswitch.cluster.router.cluster_keys import ClusterKeys
+from appswitch.cluster.router.extension import ClusterNetwork
 from appswitch.cluster.serf import SerfSettings
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.gossip import serf, sockets
-from appswitch.gossip.settings import LOCAL
-from appswitch.router import host_queries, joining, membership, own_address
-from appswitch.router import serf as serf_member
-from appswitch.router.cluster_keys import ClusterKeys
-from appswitch.router.extension import ClusterNetwork
 from appswitch.table.store import Table
 from support.ports import udp_and_tcp
 from unit.gossip.nodes import KEY, settings, started

@@ -14,15 +14,15 @@ from appswitch.gateway import egress as tcp
 from appswitch.gateway import egress_datagrams as udp
 from appswitch.gateway.context import Context
 from appswitch.gateway.egress_policy import EgressPolicy
-from appswitch.header import egress
-from appswitch.header.connection import Sender
-from appswitch.header.datagram import NOBODY
 from appswitch.model.address import LOOPBACK4, pack
 from appswitch.model.cluster.gateway import RESOLVER, GatewaySettings
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.secure.reservation import Reservation
 from appswitch.model.service import TCP
+from appswitch.peer.header import egress
+from appswitch.peer.header.connection import Sender
+from appswitch.peer.header.datagram import NOBODY
 from appswitch.table.store import Table
 from appswitch.table.telemetry import counters
 from support.program import DEADLINE, wait_until

@@ -14,9 +14,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.gateway import limits
 from appswitch.gateway.egress_policy import EgressPolicy
-from appswitch.gateway.splice import MAX_PIPES
-from appswitch.header import balancer, proxy2
-from appswitch.header.refused import HeaderRefused, MalformedHeader, Missing, Truncated
+from appswitch.linux.sockets.splice import MAX_PIPES
 from appswitch.model.address import pack
 from appswitch.model.cluster.gateway import Gateway, GatewaySettings
 from appswitch.model.identity import Claim, Refusal
@@ -24,6 +22,8 @@ from appswitch.model.options import publication
 from appswitch.model.options.publication import ALL, GatewayPort, Publication
 from appswitch.model.policy.party import Party
 from appswitch.model.service import TCP, UDP
+from appswitch.peer.header import balancer, proxy2
+from appswitch.peer.header.refused import HeaderRefused, MalformedHeader, Missing, Truncated
 from appswitch.switch.program_request import check_request
 from appswitch.table.cluster import gateways
 from appswitch.table.cluster.records import HostRecord

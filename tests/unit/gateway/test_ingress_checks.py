@@ -11,11 +11,11 @@ import pytest
 from appswitch.gateway.context import Context
 from appswitch.gateway.ingress import _IngressDialer
 from appswitch.gateway.target import Target
-from appswitch.header import egress
 from appswitch.model.address import LOOPBACK4, pack
 from appswitch.model.cluster.gateway import GatewaySettings
 from appswitch.model.options.publication import GatewayPort, Publication
 from appswitch.model.service import TCP, UDP, PeerEndpoint
+from appswitch.peer.header import egress
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 from appswitch.table.telemetry import counters

@@ -4,11 +4,11 @@ import random
 from collections import Counter
 from dataclasses import replace
 
-from appswitch.gossip import envelope, wire
-from appswitch.gossip.core import Core
-from appswitch.gossip.effect import Effect, SendDatagram, Stream
-from appswitch.gossip.settings import LAN, NodeSettings, Timings
-from appswitch.gossip.wire import Alive, Message, Ping
+from appswitch.cluster.gossip import envelope, wire
+from appswitch.cluster.gossip.core import Core
+from appswitch.cluster.gossip.effect import Effect, SendDatagram, Stream
+from appswitch.cluster.gossip.settings import LAN, NodeSettings, Timings
+from appswitch.cluster.gossip.wire import Alive, Message, Ping
 
 from .simulator import PORT
 

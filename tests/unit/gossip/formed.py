@@ -18,11 +18,11 @@ from typing import Any, cast
 from unittest import mock
 
 from appswitch.cluster import wire as replica_wire
+from appswitch.cluster.gossip import core, wire
+from appswitch.cluster.gossip.member import MemberRecord
+from appswitch.cluster.gossip.member_states import Roster
+from appswitch.cluster.gossip.seal import OVERHEAD
 from appswitch.cluster.replica import Changes, Replica
-from appswitch.gossip import core, wire
-from appswitch.gossip.member import MemberRecord
-from appswitch.gossip.member_states import Roster
-from appswitch.gossip.seal import OVERHEAD
 
 from .simulator import Delegate, Host, World
 from .tables import Tables, tables

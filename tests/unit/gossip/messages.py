@@ -4,9 +4,9 @@ from collections.abc import Callable
 
 from hypothesis import strategies as st
 
-from appswitch.gossip import wire
-from appswitch.gossip.member import MAX_INCARNATION, MemberState
-from appswitch.gossip.refused import Rejected
+from appswitch.cluster.gossip import wire
+from appswitch.cluster.gossip.member import MAX_INCARNATION, MemberState
+from appswitch.cluster.gossip.refused import Rejected
 
 #: Every counter that the gossip may add to.
 COUNTERS = {

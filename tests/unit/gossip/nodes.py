@@ -7,9 +7,9 @@ from collections import Counter
 from collections.abc import AsyncIterator, Callable, Mapping
 from dataclasses import replace
 
-from appswitch.gossip.member import Member, MemberEvent, MemberState
-from appswitch.gossip.node import Node
-from appswitch.gossip.settings import LOCAL, NodeSettings
+from appswitch.cluster.gossip.member import Member, MemberEvent, MemberState
+from appswitch.cluster.gossip.node import Node
+from appswitch.cluster.gossip.settings import LOCAL, NodeSettings
 
 KEY = bytes(range(32))
 DEADLINE = 60.0

@@ -14,8 +14,8 @@ from pathlib import Path
 
 import msgpack
 
-from appswitch.gossip import sync_messages, tags
-from appswitch.gossip.settings import LOCAL, NodeSettings
+from appswitch.cluster.gossip import sync_messages, tags
+from appswitch.cluster.gossip.settings import LOCAL, NodeSettings
 from support.modes import MYSELF
 from support.needs import need
 from support.program import Program

@@ -14,13 +14,21 @@ from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from appswitch.gossip import sync_messages, tags
-from appswitch.gossip.core import Core
-from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
-from appswitch.gossip.member import Member, MemberEvent, MemberState
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.settings import LAN, Address, NodeSettings, Timings
-from appswitch.gossip.wire import Message
+from appswitch.cluster.gossip import sync_messages, tags
+from appswitch.cluster.gossip.core import Core
+from appswitch.cluster.gossip.effect import (
+    Effect,
+    MemberChanged,
+    MergeState,
+    PeerVersions,
+    SendDatagram,
+    Stream,
+    UserMessage,
+)
+from appswitch.cluster.gossip.member import Member, MemberEvent, MemberState
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.settings import LAN, Address, NodeSettings, Timings
+from appswitch.cluster.gossip.wire import Message
 
 PORT = 7946
 META = tags.pack(sync_messages.TAG)

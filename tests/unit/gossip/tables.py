@@ -4,9 +4,9 @@ import math
 import random
 from collections.abc import Callable, Mapping
 
+from appswitch.cluster.gossip.member import Member, MemberEvent
 from appswitch.cluster.repair import Repair
 from appswitch.cluster.replica import Changes, Effects, Replica, Rows, first_epoch
-from appswitch.gossip.member import Member, MemberEvent
 
 from .simulator import Delegate, Host, World
 

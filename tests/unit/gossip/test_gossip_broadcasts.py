@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
-from appswitch.gossip.broadcasts import Broadcasts, transmit_limit
-from appswitch.gossip.core import push_pull_scale
-from appswitch.gossip.lifeguard import LocalHealth, Suspicion
-from appswitch.gossip.settings import LAN
+from appswitch.cluster.gossip.broadcasts import Broadcasts, transmit_limit
+from appswitch.cluster.gossip.core import push_pull_scale
+from appswitch.cluster.gossip.lifeguard import LocalHealth, Suspicion
+from appswitch.cluster.gossip.settings import LAN
 
 LIMIT, OVERHEAD = 3, 2
 MOST, MOST_OCTETS = 12, 400

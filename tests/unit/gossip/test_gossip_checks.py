@@ -3,13 +3,13 @@
 import msgpack
 import pytest
 
-from appswitch.gossip import digest, serf, wire
-from appswitch.gossip.broadcasts import Broadcasts
-from appswitch.gossip.effect import UserMessage
-from appswitch.gossip.envelope import Envelope, add_crc
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.seal import OVERHEAD, SealingKeys
-from appswitch.gossip.settings import LAN
+from appswitch.cluster.gossip import digest, serf, wire
+from appswitch.cluster.gossip.broadcasts import Broadcasts
+from appswitch.cluster.gossip.effect import UserMessage
+from appswitch.cluster.gossip.envelope import Envelope, add_crc
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.seal import OVERHEAD, SealingKeys
+from appswitch.cluster.gossip.settings import LAN
 from unit.gossip.alone import NEW, Alone
 from unit.gossip.simulator import PORT
 

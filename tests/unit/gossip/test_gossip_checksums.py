@@ -7,10 +7,10 @@ from unittest import mock
 import pytest
 
 from appswitch.cluster import replica
+from appswitch.cluster.gossip import checksums, wire
+from appswitch.cluster.gossip.checksums import MAX_BURST, MAX_DIFFERENCES, PROBES_PER_COMPARISON, Differences
+from appswitch.cluster.gossip.settings import LAN
 from appswitch.cluster.replica import Replica
-from appswitch.gossip import checksums, wire
-from appswitch.gossip.checksums import MAX_BURST, MAX_DIFFERENCES, PROBES_PER_COMPARISON, Differences
-from appswitch.gossip.settings import LAN
 
 from .formed import formed, shortcuts
 from .simulator import PORT, Host, World

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip import wire
-from appswitch.gossip.member import MemberEvent, MemberState
-from appswitch.gossip.settings import LAN
+from appswitch.cluster.gossip import wire
+from appswitch.cluster.gossip.member import MemberEvent, MemberState
+from appswitch.cluster.gossip.settings import LAN
 
 from .simulator import PORT, Host, World
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip.member import MemberEvent, MemberRecord
-from appswitch.gossip.settings import LAN, Timings
-from appswitch.gossip.wire import Suspect
+from appswitch.cluster.gossip.member import MemberEvent, MemberRecord
+from appswitch.cluster.gossip.settings import LAN, Timings
+from appswitch.cluster.gossip.wire import Suspect
 
 from .formed import formed
 from .simulator import Host, World

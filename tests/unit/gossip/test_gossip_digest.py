@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from appswitch.gossip import sync_messages
-from appswitch.gossip.digest import (
+from appswitch.cluster.gossip import sync_messages
+from appswitch.cluster.gossip.digest import (
     DEPTH,
     MAX_LEAF_ITEMS,
     MAX_NODES,
@@ -17,8 +17,8 @@ from appswitch.gossip.digest import (
     Tree,
     VersionedItem,
 )
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.sync_messages import Compare, Compared
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.sync_messages import Compare, Compared
 
 from .messages import names, refusal
 
@@ -121,7 +121,7 @@ def test_different_items_have_different_digests(one: tuple[int, str, bytes], oth
 
 def test_items_with_colliding_paths_are_sent_together(monkeypatch: pytest.MonkeyPatch) -> None:
     """Somebody may choose many names of one place: the tree ends all the same."""
-    monkeypatch.setattr("appswitch.gossip.digest._path", lambda realm, name: "abcdef01")
+    monkeypatch.setattr("appswitch.cluster.gossip.digest._path", lambda realm, name: "abcdef01")
     ours, theirs = many(3 * MAX_LEAF_ITEMS), many(3 * MAX_LEAF_ITEMS) | {(0, "host3"): b"other"}
     comparison, questions, _ = compared(ours, theirs)
     assert comparison.differing == differences(ours, theirs)

@@ -12,15 +12,24 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from appswitch.gossip import sync_messages, tags, wire
-from appswitch.gossip.core import Core
-from appswitch.gossip.digest import DEPTH, MAX_NODES, SALT_SIZE, VersionedItem
-from appswitch.gossip.effect import Effect, MergeState, PeerVersions, Stream
-from appswitch.gossip.member import MemberState
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.settings import NodeSettings
-from appswitch.gossip.sync_messages import MAX_FETCH, Compare, Compared, Fetch, Fetched, Swap, Swapped, SyncMessage
-from appswitch.gossip.wire import MemberEntry, PushPull, SyncData
+from appswitch.cluster.gossip import sync_messages, tags, wire
+from appswitch.cluster.gossip.core import Core
+from appswitch.cluster.gossip.digest import DEPTH, MAX_NODES, SALT_SIZE, VersionedItem
+from appswitch.cluster.gossip.effect import Effect, MergeState, PeerVersions, Stream
+from appswitch.cluster.gossip.member import MemberState
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.settings import NodeSettings
+from appswitch.cluster.gossip.sync_messages import (
+    MAX_FETCH,
+    Compare,
+    Compared,
+    Fetch,
+    Fetched,
+    Swap,
+    Swapped,
+    SyncMessage,
+)
+from appswitch.cluster.gossip.wire import MemberEntry, PushPull, SyncData
 
 from . import messages
 from .messages import COUNTERS

@@ -8,13 +8,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from appswitch.gossip import wire
-from appswitch.gossip.core import Core
-from appswitch.gossip.effect import MemberChanged, SendDatagram
-from appswitch.gossip.envelope import Envelope, make_compound
-from appswitch.gossip.member import MemberEvent
-from appswitch.gossip.settings import LAN, GossipLimits, NodeSettings
-from appswitch.gossip.wire import Message
+from appswitch.cluster.gossip import wire
+from appswitch.cluster.gossip.core import Core
+from appswitch.cluster.gossip.effect import MemberChanged, SendDatagram
+from appswitch.cluster.gossip.envelope import Envelope, make_compound
+from appswitch.cluster.gossip.member import MemberEvent
+from appswitch.cluster.gossip.settings import LAN, GossipLimits, NodeSettings
+from appswitch.cluster.gossip.wire import Message
 
 from . import messages
 from .messages import COUNTERS

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.gossip.member import MemberEvent, MemberState
+from appswitch.cluster.gossip.member import MemberEvent, MemberState
 from support import modes
 from support.hosts import Namespace
 

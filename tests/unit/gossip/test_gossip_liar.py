@@ -4,13 +4,13 @@ import random
 
 import pytest
 
-from appswitch.gossip import wire
-from appswitch.gossip.digest import Tree
-from appswitch.gossip.envelope import Envelope, make_compound
-from appswitch.gossip.member import MemberEvent
-from appswitch.gossip.seal import SealingKeys
-from appswitch.gossip.settings import GossipLimits
-from appswitch.gossip.wire import Message
+from appswitch.cluster.gossip import wire
+from appswitch.cluster.gossip.digest import Tree
+from appswitch.cluster.gossip.envelope import Envelope, make_compound
+from appswitch.cluster.gossip.member import MemberEvent
+from appswitch.cluster.gossip.seal import SealingKeys
+from appswitch.cluster.gossip.settings import GossipLimits
+from appswitch.cluster.gossip.wire import Message
 
 from .simulator import PORT, Host, World
 from .tables import Tables, equal, tables

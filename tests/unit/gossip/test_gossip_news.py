@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip.settings import LAN
+from appswitch.cluster.gossip.settings import LAN
 
 from .simulator import Host, World
 

@@ -7,10 +7,10 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip.member import MemberEvent, MemberState
-from appswitch.gossip.refused import GossipRefused
-from appswitch.gossip.settings import LOCAL, GossipLimits
-from appswitch.router import joining
+from appswitch.cluster.gossip.member import MemberEvent, MemberState
+from appswitch.cluster.gossip.refused import GossipRefused
+from appswitch.cluster.gossip.settings import LOCAL, GossipLimits
+from appswitch.cluster.router import joining
 from appswitch.table.telemetry.counters import DESCRIPTIONS
 
 from .messages import COUNTERS

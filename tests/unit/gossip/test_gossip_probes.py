@@ -5,9 +5,9 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.gossip.member import MemberState
-from appswitch.gossip.settings import LAN, LOCAL, Timings
-from appswitch.gossip.wire import Ack, Alive, Dead, IndirectPing, Nack, Ping, Suspect
+from appswitch.cluster.gossip.member import MemberState
+from appswitch.cluster.gossip.settings import LAN, LOCAL, Timings
+from appswitch.cluster.gossip.wire import Ack, Alive, Dead, IndirectPing, Nack, Ping, Suspect
 from unit.gossip.alone import NEW, OLD, Alone
 
 from .simulator import PORT, World

@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from appswitch.gossip import wire
-from appswitch.gossip.core import Core
-from appswitch.gossip.member import MemberState
-from appswitch.gossip.settings import NodeSettings
+from appswitch.cluster.gossip import wire
+from appswitch.cluster.gossip.core import Core
+from appswitch.cluster.gossip.member import MemberState
+from appswitch.cluster.gossip.settings import NodeSettings
 
 from .simulator import PORT, Host, World
 from .tables import Tables, equal, tables

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from appswitch.gossip.settings import LAN
+from appswitch.cluster.gossip.settings import LAN
 
 from .simulator import Host, World
 

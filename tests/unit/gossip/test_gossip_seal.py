@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.seal import OVERHEAD, SealingKeys
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.seal import OVERHEAD, SealingKeys
 
 keys = st.sampled_from([16, 24, 32]).flatmap(lambda size: st.binary(min_size=size, max_size=size))
 

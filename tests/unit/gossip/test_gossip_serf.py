@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.gossip import envelope, sync_messages, tags
-from appswitch.gossip.member import MemberEvent, MemberState
-from appswitch.gossip.refused import GossipRefused
-from appswitch.gossip.wire import Suspect, encode
+from appswitch.cluster.gossip import envelope, sync_messages, tags
+from appswitch.cluster.gossip.member import MemberEvent, MemberState
+from appswitch.cluster.gossip.refused import GossipRefused
+from appswitch.cluster.gossip.wire import Suspect, encode
 
 from .nodes import alive, settings, started, until
 from .serf import ADDRESS, QUERY, USER_EVENT, VERSIONS, Agent, SerfPeer, encryption, ours, stopping

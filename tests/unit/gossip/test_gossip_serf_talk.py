@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.gossip import serf
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.serf import (
+from appswitch.cluster.gossip import serf
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.serf import (
     ACK,
     JOIN,
     KEY_REQUEST,

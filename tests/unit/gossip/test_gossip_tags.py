@@ -5,7 +5,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.gossip import tags
+from appswitch.cluster.gossip import tags
 
 from .messages import printable
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from appswitch.gossip import wire
-from appswitch.gossip.member import MemberEvent, MemberState
-from appswitch.gossip.member_states import Roster
-from appswitch.gossip.settings import LAN
-from appswitch.gossip.streams import TcpExchanges
+from appswitch.cluster.gossip import wire
+from appswitch.cluster.gossip.member import MemberEvent, MemberState
+from appswitch.cluster.gossip.member_states import Roster
+from appswitch.cluster.gossip.settings import LAN
+from appswitch.cluster.gossip.streams import TcpExchanges
 
 from .alone import Alone
 from .simulator import PORT, World

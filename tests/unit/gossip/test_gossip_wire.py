@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.gossip import envelope, lzw, stream_framing, wire
-from appswitch.gossip.envelope import Envelope, make_compound, split_compound
-from appswitch.gossip.refused import Rejected
-from appswitch.gossip.seal import SealingKeys
-from appswitch.gossip.wire import Message
+from appswitch.cluster.gossip import envelope, lzw, stream_framing, wire
+from appswitch.cluster.gossip.envelope import Envelope, make_compound, split_compound
+from appswitch.cluster.gossip.refused import Rejected
+from appswitch.cluster.gossip.seal import SealingKeys
+from appswitch.cluster.gossip.wire import Message
 
 from . import messages
 from .messages import COUNTERS

@@ -1,8 +1,8 @@
 """A valid datagram header, and the keys that sign it."""
 
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram
-from appswitch.header.keys import KeyRing
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram
+from appswitch.peer.header.keys import KeyRing
 
 RING = KeyRing([b"k" * 32])
 LIFE = b"the life"

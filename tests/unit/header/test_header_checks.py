@@ -2,12 +2,12 @@
 
 import pytest
 
-from appswitch.header import connection, datagram, egress, proxy2
-from appswitch.header.keys import MAC_SIZE
-from appswitch.header.party import MAX_PARTY_SIZE
-from appswitch.header.refused import MalformedHeader
-from appswitch.header.window import Windows
 from appswitch.model.policy.party import Party
+from appswitch.peer.header import connection, datagram, egress, proxy2
+from appswitch.peer.header.keys import MAC_SIZE
+from appswitch.peer.header.party import MAX_PARTY_SIZE
+from appswitch.peer.header.refused import MalformedHeader
+from appswitch.peer.header.window import Windows
 from unit.header.datagrams import GOOD, LIFE, RING
 from unit.header.identities import CLIENT, row
 

@@ -4,11 +4,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram, DatagramCounters, encode, verify
-from appswitch.header.keys import KeyRing
-from appswitch.header.refused import HeaderRefused, MalformedHeader, Replayed, Stale, Unauthenticated
-from appswitch.header.window import Windows
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram, DatagramCounters, encode, verify
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.refused import HeaderRefused, MalformedHeader, Replayed, Stale, Unauthenticated
+from appswitch.peer.header.window import Windows
 from unit.header.datagrams import GOOD, LIFE, RING
 
 pytestmark = pytest.mark.security

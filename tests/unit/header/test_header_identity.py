@@ -9,11 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.header import connection, proxy2
-from appswitch.header.connection import Header, Sender, encode, verify
-from appswitch.header.keys import KeyRing
-from appswitch.header.party import party_bytes
-from appswitch.header.refused import (
+from appswitch.model.address import MAPPED, pack
+from appswitch.model.identity import MAX_TAGS_SIZE, Refusal, check_tags
+from appswitch.peer.header import connection, proxy2
+from appswitch.peer.header.connection import Header, Sender, encode, verify
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.party import party_bytes
+from appswitch.peer.header.refused import (
     HeaderRefused,
     MalformedHeader,
     Misdirected,
@@ -22,9 +24,7 @@ from appswitch.header.refused import (
     Truncated,
     Unauthenticated,
 )
-from appswitch.header.window import SIZE, Windows
-from appswitch.model.address import MAPPED, pack
-from appswitch.model.identity import MAX_TAGS_SIZE, Refusal, check_tags
+from appswitch.peer.header.window import SIZE, Windows
 from unit.header.identities import CLIENT, CLIENT_PARTY, row
 
 pytestmark = pytest.mark.security

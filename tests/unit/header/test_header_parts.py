@@ -4,15 +4,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.header import datagram, parts
-from appswitch.header.connection import tags_text
-from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, NOBODY, REST, Datagram, encode, verify
-from appswitch.header.keys import KeyRing
-from appswitch.header.parts import MAX_WAITING, TIMEOUT, PartReassembler
-from appswitch.header.refused import MalformedHeader
-from appswitch.header.window import Windows
 from appswitch.linux.events.timers import Timers
 from appswitch.model.identity import MAX_TAGS_SIZE
+from appswitch.peer.header import datagram, parts
+from appswitch.peer.header.connection import tags_text
+from appswitch.peer.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, NOBODY, REST, Datagram, encode, verify
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.parts import MAX_WAITING, TIMEOUT, PartReassembler
+from appswitch.peer.header.refused import MalformedHeader
+from appswitch.peer.header.window import Windows
 from support.manual_clock import ManualClock
 
 pytestmark = pytest.mark.security

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from appswitch.header import proxy2
-from appswitch.header.refused import HeaderRefused, MalformedHeader, Missing, Truncated
 from appswitch.model.address import MAPPED, is_v4, pack
+from appswitch.peer.header import proxy2
+from appswitch.peer.header.refused import HeaderRefused, MalformedHeader, Missing, Truncated
 
 PORT = st.integers(0, 65535)
 V4 = st.binary(min_size=4, max_size=4).map(lambda tail: MAPPED + tail)

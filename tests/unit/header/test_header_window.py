@@ -4,8 +4,8 @@ import pytest
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from appswitch.header import window
-from appswitch.header.window import SIZE, Window, Windows
+from appswitch.peer.header import window
+from appswitch.peer.header.window import SIZE, Window, Windows
 
 pytestmark = pytest.mark.security
 

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.options import decide
-from appswitch.header.keys import KeyRing
 from appswitch.model.identity import Refusal
 from appswitch.model.options import health
 from appswitch.model.options.program_spec import ProgramSpec
@@ -22,6 +21,7 @@ from appswitch.model.policy.party import Party
 from appswitch.model.routing import balance
 from appswitch.model.service import Service
 from appswitch.model.serving.accept_queue import AcceptQueue
+from appswitch.peer.header.keys import KeyRing
 from appswitch.peer.hosts import Hosts
 from appswitch.table.telemetry.counters import Counters
 from appswitch.trap.other_hosts.remote_connect import RemoteConnect

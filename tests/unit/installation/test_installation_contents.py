@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.features.kernel import objects
-from appswitch.installation import contents
+from appswitch.util.installation import contents
 from support.installations import late_imports
 
 #: `appswitch run` imports these only for options or situations that a runner's parts do not have.

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.installation import pinning
+from appswitch.util.installation import pinning
 
 
 @pytest.mark.parametrize(

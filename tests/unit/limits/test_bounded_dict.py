@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 
 def test_a_new_key_evicts_the_oldest() -> None:

@@ -1,6 +1,6 @@
 """What is worth a line in the log."""
 
-from appswitch.limits.log_limiter import LogLimiter
+from appswitch.util.limits.log_limiter import LogLimiter
 
 
 def test_each_refusal_is_logged_once_per_interval() -> None:

@@ -10,11 +10,11 @@ from unittest.mock import MagicMock, Mock
 import pytest
 
 from appswitch.features.containers.relay import loopback_clients
-from appswitch.header.datagram import NOBODY
 from appswitch.linux.arch import NR
 from appswitch.linux.isolation.landlock import ACCESS_NET_CONNECT_TCP
 from appswitch.model.address import ANY, pack
 from appswitch.model.service import listener_path
+from appswitch.peer.header.datagram import NOBODY
 from appswitch.relay import dont_fragment
 from appswitch.relay.dns import searches
 from appswitch.relay.other_hosts import returned_datagrams

@@ -7,8 +7,8 @@ import pytest
 from appswitch.model.options.exposure import Exposure
 from appswitch.model.options.health import Check
 from appswitch.model.options.publication import GatewayPort
-from appswitch.text.annotated import from_json
 from appswitch.trap.options import ProgramOptions, WaitFor
+from appswitch.util.text.annotated import from_json
 
 
 def test_options_keep_their_stored_form() -> None:

@@ -6,7 +6,7 @@ from appswitch.model.options import run_arguments
 from appswitch.model.options.epoll_trap import is_tested
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
-from appswitch.text.argument_parser import OptionParser
+from appswitch.util.text.argument_parser import OptionParser
 
 
 def test_only_tested_commands_get_it() -> None:

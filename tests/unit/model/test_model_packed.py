@@ -8,7 +8,7 @@ import pytest
 
 SCRIPT = """
 import msgpack
-from appswitch.text.packed import scalars
+from appswitch.util.text.packed import scalars
 items = scalars(msgpack.packb([1, {"a": None}, "b"]), raw=False)
 print(msgpack.Unpacker.__module__, items.read_array_header(), items.unpack(), items.read_map_header(), end=" ")
 print(items.unpack(), items.unpack(), items.unpack(), items.tell())

@@ -15,7 +15,7 @@ from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry
-from appswitch.text import duration
+from appswitch.util.text import duration
 
 INHERITED = {"name": "web", "balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny"}
 INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s"}

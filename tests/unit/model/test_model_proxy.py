@@ -5,7 +5,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.header import http_connect
 from appswitch.launch import password_file
 from appswitch.model import stand_ins
 from appswitch.model.address import pack
@@ -20,6 +19,7 @@ from appswitch.model.routing import granting
 from appswitch.model.routing.results import ByProxy, Deny
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, UDP
+from appswitch.peer.header import http_connect
 from appswitch.switch.program_request import check_request
 from appswitch.switch.settings.spec import SwitchSpec
 from appswitch.switch.supervisor.programs.proxies import DefaultProxy

@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.text.similar import similar_names
+from appswitch.util.text.similar import similar_names
 
 
 @pytest.mark.parametrize(

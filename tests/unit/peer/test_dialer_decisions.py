@@ -7,10 +7,10 @@ from errno import ECONNREFUSED, ECONNRESET, EHOSTUNREACH, EMFILE, ETIMEDOUT
 
 import pytest
 
-from appswitch.header import egress
 from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import PeerEndpoint
 from appswitch.peer.dialer import CONNECT_TIMEOUT, Dialer, State
+from appswitch.peer.header import egress
 from appswitch.peer.hosts import Hosts
 
 READY, PENDING, INELIGIBLE = 0, None, -1

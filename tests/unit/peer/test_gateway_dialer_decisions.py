@@ -7,11 +7,11 @@ from errno import ECONNREFUSED, EHOSTUNREACH, ENETUNREACH, ENOBUFS, ETIMEDOUT
 
 import pytest
 
-from appswitch.header import egress
 from appswitch.model.routing.balance import endpoint
 from appswitch.model.service import PeerEndpoint
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT, GatewayDialer
+from appswitch.peer.header import egress
 from appswitch.peer.hosts import MAX_LOST_SYNS, Hosts, Peer
 
 ROWS = [

@@ -6,8 +6,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.header import balancer, proxy2
 from appswitch.model.address import pack
+from appswitch.peer.header import balancer, proxy2
 from appswitch.peer.header_reader import HeaderReader, Inbound
 
 pytestmark = pytest.mark.security

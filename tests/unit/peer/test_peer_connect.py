@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from appswitch.peer import tcp
+from appswitch.linux.sockets import tcp
 
 
 def test_a_connect_that_fails_at_once_is_not_taken_for_a_pending_one():

@@ -9,6 +9,7 @@ from appswitch.cli.parsing import options
 from appswitch.cli.profiles import merging
 from appswitch.cli.settings import saved
 from appswitch.cli.settings.sources import collect
+from appswitch.cluster.router.membership import ENVIRONMENT, SavedOption
 from appswitch.control.errors import SwitchError
 from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime import native
@@ -17,7 +18,6 @@ from appswitch.model.identity import Refusal
 from appswitch.model.options import run_arguments
 from appswitch.model.policy.document.reader import Invalid, read
 from appswitch.model.policy.verdict import Access
-from appswitch.router.membership import ENVIRONMENT, SavedOption
 from appswitch.switch.program_request import check_request
 from appswitch.switch.settings.spec import SETTINGS
 from support.policies import owner, rule

@@ -11,13 +11,13 @@ import pytest
 from appswitch.cluster import policy_heads
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.header import connection, datagram
-from appswitch.header.party import parse_party
-from appswitch.header.refused import MalformedHeader, Misdirected
-from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.versions import HISTORY_LENGTH, PeerVersion, Version, is_synced
+from appswitch.peer.header import connection, datagram
+from appswitch.peer.header.party import parse_party
+from appswitch.peer.header.refused import MalformedHeader, Misdirected
+from appswitch.peer.header.window import Windows
 from appswitch.switch.policy import history
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.store import Store

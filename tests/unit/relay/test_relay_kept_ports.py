@@ -9,13 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.gateway.stored_sockets import StoredSockets
-from appswitch.header import window
-from appswitch.header.datagram import ANSWER
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.address import LOOPBACK4
 from appswitch.model.cluster.node import LocalNode
+from appswitch.peer.header import window
+from appswitch.peer.header.datagram import ANSWER
 from appswitch.relay.dns.streams import DnsStreams
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.recovery import kept_sockets

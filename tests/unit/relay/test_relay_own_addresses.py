@@ -5,12 +5,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.header import scoped_loopback
-from appswitch.header.datagram import DATA, NOBODY, Datagram
 from appswitch.model.address import LOOPBACK4, pack
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import Access
+from appswitch.peer.header import scoped_loopback
+from appswitch.peer.header.datagram import DATA, NOBODY, Datagram
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations
 from appswitch.relay.other_hosts.returned_datagrams import MAX_ROUNDS, ReturnedDatagrams, error_payload
 from appswitch.relay.packets.packets import FourTuple

@@ -9,7 +9,7 @@ from unittest.mock import Mock, NonCallableMock
 import dnslib
 import pytest
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.dns import answers, upstream
 from appswitch.dns import message as dns
 from appswitch.linux import features
@@ -160,7 +160,7 @@ def test_new_tags_and_the_end_of_a_program_end_reuse(scene, monkeypatch):
     server.forget_answers = partial(DnsServer.forget_answers, server)
     server.detach = partial(DnsServer.detach, server)
     relay = Mock(_dns=server)
-    monkeypatch.setattr("appswitch.channel.codec.send", Mock())
+    monkeypatch.setattr("appswitch.control.channel.codec.send", Mock())
     assert scene.is_reused(client)
     Relay._handle_message(relay, messages.SetTags(client.id, (), 1))
     assert scene.is_reused(client)

@@ -7,7 +7,6 @@ import msgpack
 import pytest
 from cryptography import x509
 
-from appswitch import release
 from appswitch.cluster import token as token_text
 from appswitch.cluster.replica import SIGNATURE, Replica
 from appswitch.cluster.ring import Ring
@@ -19,6 +18,7 @@ from appswitch.features.secure.trust.ledger import ENFORCED, HostEndpoint, Ledge
 from appswitch.features.secure.trust.row_signatures import RowSignatures
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.model.secure import tunnel
+from appswitch.util import release
 
 PLACE = HostEndpoint("10.0.0.1", 7942, b"session", False)
 

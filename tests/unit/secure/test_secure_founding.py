@@ -4,9 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from appswitch.cluster.router.membership import FOUNDER, HostAddresses
 from appswitch.control.errors import SwitchError
 from appswitch.linux.network import wireguard
-from appswitch.router.membership import FOUNDER, HostAddresses
 from appswitch.switch.settings import cluster
 from appswitch.switch.settings.spec import ClusterSpec
 

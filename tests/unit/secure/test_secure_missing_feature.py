@@ -8,17 +8,17 @@ from dataclasses import replace
 
 import pytest
 
-from appswitch.channel import codec, messages
 from appswitch.cluster import policy_heads
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router import membership
+from appswitch.cluster.router.membership import FOUNDER, SECURE_UNSUPPORTED, Membership
+from appswitch.cluster.router.router import Router
+from appswitch.control.channel import codec, messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.router.extension import CertificateSecurity
 from appswitch.features.secure.router.network import TunnelNetwork
 from appswitch.features.secure.supervisor.extension import HostCertificate, SignedPolicies
-from appswitch.router import membership
-from appswitch.router.membership import FOUNDER, SECURE_UNSUPPORTED, Membership
-from appswitch.router.router import Router
 from appswitch.switch.features import Features
 from appswitch.switch.policy.store import Store
 from appswitch.switch.queries.view import View

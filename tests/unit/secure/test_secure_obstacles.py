@@ -11,6 +11,7 @@ import pytest
 
 from appswitch.cluster import policy_heads
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router import membership
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
 from appswitch.features.secure.files import identity_files, reservation_file, trust_file
@@ -25,7 +26,6 @@ from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer
 from appswitch.features.secure.trust.statements import HostEndpoint
 from appswitch.model.secure import tunnel
-from appswitch.router import membership
 from appswitch.table.store import Table
 from support.program import DEADLINE
 from unit.secure.admin_host import Admin

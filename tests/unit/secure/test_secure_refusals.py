@@ -13,7 +13,6 @@ from unittest.mock import AsyncMock, Mock
 import msgpack
 import pytest
 
-from appswitch import previous_release, release
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import audit_log, reservation_file, trust_file
 from appswitch.features.secure.router import enrollment, tls, trust
@@ -28,6 +27,7 @@ from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.model.secure.reservation import Reservation
 from appswitch.table.store import Table
+from appswitch.util import previous_release, release
 from support.program import DEADLINE
 from unit.secure.admin_host import Admin
 

@@ -11,6 +11,8 @@ import msgpack
 from appswitch.cluster import rows
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router import membership
+from appswitch.cluster.router.membership import Membership
 from appswitch.features.secure.router.reservations import Reservations
 from appswitch.features.secure.trust import reservation_notices, statements
 from appswitch.features.secure.trust.certificates import Authority, CertificateRequest
@@ -20,8 +22,6 @@ from appswitch.model.address import pack
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.secure.reservation import SHUTDOWN_TIME, EndedClaims, Reservation, excess, settle
-from appswitch.router import membership
-from appswitch.router.membership import Membership
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import names
 from appswitch.table.cluster import reserved_names

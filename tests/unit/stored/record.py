@@ -213,7 +213,7 @@ class Recording:
             self.keep("run", "/run", "appswitch.unserved")
 
     def missing_hosts(self) -> None:
-        from appswitch.router import membership
+        from appswitch.cluster.router import membership
 
         saved = membership.load(str(SYSTEM / "cluster.json"))
         membership.save(

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from appswitch import formats, release
 from appswitch.app.browse.profiles import BrowserDir, BrowserRecord, all_dirs
 from appswitch.app.file import git_layout
 from appswitch.app.file.git_layout import RepositoryPlace
@@ -22,6 +21,7 @@ from appswitch.app.store.part_set import PartSet
 from appswitch.app.store.registry import CopyRegistry
 from appswitch.app.store.settings import RepositorySettings, RepositoryValues, SharedCommand
 from appswitch.app.store.state import RunStatus, StateDir
+from appswitch.cluster.router import membership
 from appswitch.control import state_homes
 from appswitch.control.paths import RunDir
 from appswitch.features.apps.supervisor.part_hosts import PartHosts
@@ -44,9 +44,9 @@ from appswitch.model.apps.singletons import Assignment
 from appswitch.model.options import host_ports, profile
 from appswitch.model.sandbox import home_records
 from appswitch.model.secure import tunnel
-from appswitch.router import membership
 from appswitch.switch import unserved_programs
 from appswitch.switch.policy import history
+from appswitch.util import formats, release
 
 RELEASES = Path(__file__).with_name("releases")
 MACHINE, BOOT = "0123456789abcdef0123456789abcdef", "00000000-0000-4000-8000-000000000001"

@@ -8,6 +8,7 @@ from ipaddress import IPv4Network
 import msgpack
 import pytest
 
+from appswitch.cluster.router import earlier_holds
 from appswitch.model import holds
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
@@ -19,7 +20,6 @@ from appswitch.model.routing.results import Refuse
 from appswitch.model.routing.route import Caller
 from appswitch.model.telemetry.flow import ENDED
 from appswitch.model.virtual_ip import DEFAULT_RANGE, derived_vip
-from appswitch.router import earlier_holds
 from appswitch.table import codec
 from appswitch.table.cluster.record_index import INSTANCE
 from appswitch.table.held_names import held

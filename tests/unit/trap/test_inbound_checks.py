@@ -8,10 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from appswitch.header.connection import Sender
+from appswitch.linux.sockets import tcp
 from appswitch.model.address import LOOPBACK4
 from appswitch.model.states import DOWN
-from appswitch.peer import handoff, tcp
+from appswitch.peer import handoff
+from appswitch.peer.header.connection import Sender
 from appswitch.table.connections.ends import INGRESS, REMOTE
 from appswitch.trap import memory
 from appswitch.trap.inbound import arrivals, successors

@@ -5,7 +5,7 @@ import socket
 from contextlib import closing
 from types import SimpleNamespace
 
-from appswitch.channel import codec
+from appswitch.control.channel import codec
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.trap.supervisor_link import SupervisorLink
 

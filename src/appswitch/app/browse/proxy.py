@@ -19,10 +19,9 @@ from appswitch.app.browse.profiles import BrowserDir
 from appswitch.app.browse.settings import PROXY_ADDRESS
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
-from appswitch.gateway import splice
 from appswitch.linux import libc
-from appswitch.linux.sockets import sock_diag
-from appswitch.switch import processes
+from appswitch.linux.process import processes
+from appswitch.linux.sockets import sock_diag, splice
 lazy from appswitch.app.browse import proxy_process  # only this command needs asyncio
 
 PROCESS_NAME = "appswitch-socks"

@@ -12,7 +12,7 @@ from appswitch.app.browse.settings import PROXY_ADDRESS
 from appswitch.control.errors import SwitchError
 from appswitch.features.apps.browse import socks
 from appswitch.features.apps.browse.socks import SocksTarget
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 #: Seconds for which a page's server is awaited.
 TIMEOUT = 60.0

@@ -28,7 +28,7 @@ from appswitch.app.store import earlier_files
 from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control.errors import SwitchError
 from appswitch.linux.process import procfs
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 #: A signal repeated within this many seconds is not a second Ctrl-C: npm and timeout(1) forward a duplicate.
 REPEAT_DELAY = 0.25

@@ -20,7 +20,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.docker.seeding import ledger
 from appswitch.features.docker.seeding.ledger import DataSource, VolumeLedger
 from appswitch.features.docker.settings import DockerSettings
-from appswitch.text.diagnostics import print_stderr
+from appswitch.util.text.diagnostics import print_stderr
 
 MAIN_FOLDER = "main"
 

@@ -14,7 +14,7 @@ from appswitch.app.plan import Plan
 from appswitch.app.session import Session
 from appswitch.app.status import DeployStatus, InstanceStatus, RunnerBusy
 from appswitch.control.errors import SwitchError
-from appswitch.text.diagnostics import print_stderr
+from appswitch.util.text.diagnostics import print_stderr
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
 _RETRY_INTERVAL = 0.25

@@ -32,7 +32,7 @@ from appswitch.linux.folder_id import FolderId
 from appswitch.linux.isolation import program_cgroup
 from appswitch.linux.process import own_processes, procfs
 from appswitch.model.apps import app_tags
-from appswitch.text.diagnostics import warn
+from appswitch.util.text.diagnostics import warn
 
 
 @dataclass(eq=False)

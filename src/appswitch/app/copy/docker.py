@@ -21,7 +21,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.features.docker import contexts, names
 from appswitch.features.docker.settings import DockerError, DockerSettings
 from appswitch.launch import confine
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 _DOCKER_COMMAND = re.compile(r"(?<![\w.-])docker(-compose)?(\s|$)")
 

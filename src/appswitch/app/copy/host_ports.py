@@ -10,7 +10,7 @@ from appswitch.app.store.state import StateDir
 from appswitch.control import client
 from appswitch.control.requests import ForgetPorts
 from appswitch.model.options.host_ports import HostPorts
-from appswitch.text.diagnostics import print_stderr
+from appswitch.util.text.diagnostics import print_stderr
 
 
 def chosen(copy: Copy) -> HostPorts:

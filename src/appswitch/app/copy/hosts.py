@@ -25,7 +25,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import AssignSingletons, CheckPartClaims
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 #: Seconds for which a refusal is delayed, because the news of an `app down` on the other host may be on its way.
 _RELEASE_WAIT, _RETRY_INTERVAL = 2.0, 0.25

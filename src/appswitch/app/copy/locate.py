@@ -19,7 +19,7 @@ from appswitch.app.sandbox.confiner import Confiner, opener_for
 from appswitch.app.store.state import RunStatus, StateDir
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
-from appswitch.text.diagnostics import print_stderr
+from appswitch.util.text.diagnostics import print_stderr
 
 
 class Copy(NamedTuple):

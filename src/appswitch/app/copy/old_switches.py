@@ -20,7 +20,7 @@ from appswitch.model.options import exposure
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.switch import unreachable
 from appswitch.switch.unreachable import UnreachableSwitch
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 #: Seconds for a switch to close the ports of the programs that have just been stopped.
 _RELEASE_TIMEOUT = 1.0

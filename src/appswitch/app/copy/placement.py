@@ -36,7 +36,7 @@ from appswitch.control import client, paths, state_homes
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import InheritRank
-from appswitch.text.diagnostics import print_stderr
+from appswitch.util.text.diagnostics import print_stderr
 
 
 class CopyPlacement:

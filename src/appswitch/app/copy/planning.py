@@ -13,7 +13,7 @@ from appswitch.app.store.state import StateDir
 from appswitch.control.errors import SwitchError
 from appswitch.features.docker import shell_variables
 from appswitch.launch import confine
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
 _INHERITED_FILE = re.compile(r"/dev/stdin$|/dev/fd/|/proc/")

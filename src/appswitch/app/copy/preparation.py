@@ -13,7 +13,7 @@ from appswitch.app.file.document import format_names
 from appswitch.app.plan import Plan
 from appswitch.app.store import checkouts
 from appswitch.app.store.settings import RepositorySettings, RepositoryValues
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 
 def is_due(copy: Copy) -> bool:

@@ -12,7 +12,7 @@ from appswitch.features.docker import housekeeping
 from appswitch.features.docker.names import OWNER_LABEL, Names, name_of
 from appswitch.features.docker.settings import DockerError, Document
 from appswitch.launch import confine
-from appswitch.text.diagnostics import print_status, print_stderr, warn
+from appswitch.util.text.diagnostics import print_status, print_stderr, warn
 
 _ADVICE = {
     Fate.REMOVED: "its worktree was removed, so `appswitch app prune --docker` removes them",

@@ -16,8 +16,8 @@ from appswitch.app.file.reading import display_path
 from appswitch.app.plan import Plan
 from appswitch.app.sandbox.confiner import opener_for
 from appswitch.control.errors import SwitchError
-from appswitch.text.diagnostics import print_stderr
-from appswitch.text.similar import similar_names
+from appswitch.util.text.diagnostics import print_stderr
+from appswitch.util.text.similar import similar_names
 
 
 class UpTarget(NamedTuple):

@@ -20,7 +20,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GiveUpNames
 from appswitch.features.docker import housekeeping
 from appswitch.features.docker.settings import DockerError, DockerSettings
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 
 def stop(run: Run, keys: list[str] | None, timeout: float | None) -> list[int]:

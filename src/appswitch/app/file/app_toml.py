@@ -22,9 +22,9 @@ from appswitch.model.options import host_ports
 from appswitch.model.options.fields import Flag, Repeated, When
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.policy.document.positions import Positions
-from appswitch.text import duration, toml_errors
-from appswitch.text.similar import similar_names
-from appswitch.text.toml_limits import TooComplex, check_limits
+from appswitch.util.text import duration, toml_errors
+from appswitch.util.text.similar import similar_names
+from appswitch.util.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE, OUTSIDE)
 #: A file cannot choose its own sandbox or proxy, because a confined program can edit it. The focus forwards ports.

@@ -10,7 +10,7 @@ from appswitch.app.plan import APP_VARIABLE, URL_VARIABLE
 from appswitch.model.apps import opening
 from appswitch.model.apps.url_names import localhost_url
 from appswitch.model.identity import Refusal
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 _REFERENCE = re.compile(rf"\$\{{({APP_VARIABLE}|{URL_VARIABLE})(?::-[^${{}}]*)?\}}")
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from appswitch.app.file import document
 from appswitch.app.file.document import FileError, format_value
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 FILE_NAME = ".foreman"
 _OPTION = re.compile(r""":?([\w-]+)\s*:\s+(?:"([^"]*)"|'([^']*)'|([^\s#].*?))(?:\s+#.*)?""")

@@ -41,7 +41,7 @@ from appswitch.model.options.fields import Repeated
 from appswitch.model.options.links import for_part
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
-from appswitch.text.similar import similar_names
+from appswitch.util.text.similar import similar_names
 
 #: The maximum length of a host name. It leaves space for a part's name in a tag, and in `Part.marker`.
 MAX_NAME_LENGTH = 128

@@ -11,7 +11,7 @@ from appswitch.app.file import document
 from appswitch.app.file.document import LISTEN, ONCE, RUN, AppEntry, AppFile, FileError
 from appswitch.app.plan import PROCESS_VARIABLE
 from appswitch.model.options.program_spec import ProgramSpec
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 _FIRST_PORT, _PORT_STEP = 5000, 100
 _NAME = re.compile(r"[\w-]+")

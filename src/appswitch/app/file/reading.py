@@ -13,7 +13,7 @@ from pathlib import Path
 from appswitch.app.file.document import FileError
 from appswitch.control.errors import SwitchError
 from appswitch.linux import libc
-from appswitch.text import saved_text
+from appswitch.util.text import saved_text
 
 MAX_FILE_SIZE = 1 << 20
 #: Seconds for which a FIFO's writer is awaited. A password manager may first ask its user for approval.

@@ -10,10 +10,10 @@ import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
 
-from appswitch import previous_release
 from appswitch.app.logs import LogLine
 from appswitch.control import wire
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.util import previous_release
 
 #: Bytes in one message, and of output queued for a command. Lines beyond the backlog are dropped and counted.
 MAX_MESSAGE, _MAX_BACKLOG = 256 << 20, 8 << 20

@@ -18,11 +18,11 @@ from typing import Any
 
 from appswitch.app import delegate
 from appswitch.control import wire
-from appswitch.installation import pinning
 from appswitch.launch import confine, delegation
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.switch import processes
+from appswitch.linux.process import processes
+from appswitch.util.installation import pinning
 
 _PROCESS_NAME = "appswitch"
 _BACKLOG = 64

@@ -16,11 +16,11 @@ from appswitch.control.paths import RunDir
 from appswitch.features.apps import browse
 from appswitch.features.apps.browse.pages import TRUST_VARIABLE
 from appswitch.features.apps.browse.upstream import UpstreamProxies
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.apps import app_tags
 from appswitch.model.options import host_ports
 from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _COMMAND = (sys.executable, "-IS", os.path.join(os.path.dirname(os.path.abspath(browse.__file__)), "__main__.py"))
 #: Beyond this number, the oldest line may be logged again.

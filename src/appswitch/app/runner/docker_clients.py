@@ -13,9 +13,9 @@ from appswitch.app.parts import readiness
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import procfs, program_processes
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Beyond this number of namespaces, the switch is asked again about the oldest.
 _MAX_REMEMBERED = 1024

@@ -27,12 +27,12 @@ from appswitch.control.paths import RunDir
 from appswitch.features.docker import housekeeping, link, servers
 from appswitch.features.docker.link import RunningContainer
 from appswitch.features.docker.settings import DockerError, DockerSettings
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import libc
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.states import UP
-from appswitch.text import diagnostics
+from appswitch.util.limits.bounded_dict import BoundedDict
+from appswitch.util.text import diagnostics
 
 #: Seconds after which a proxy that reads no message is replaced, and the least between two starts.
 _SEND_TIMEOUT, _MIN_LIFETIME = 10.0, 1.0

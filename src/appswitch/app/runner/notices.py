@@ -3,7 +3,7 @@
 import select
 from collections.abc import Callable
 
-from appswitch.channel import notices
+from appswitch.control.channel import notices
 from appswitch.control.paths import RunDir
 from appswitch.linux.events.event_loop import EventLoop
 

@@ -39,7 +39,6 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from appswitch import previous_release, release
 from appswitch.app import access, logs, status
 from appswitch.app.checkout_reports import CheckoutWatch
 from appswitch.app.file import git_layout
@@ -58,18 +57,18 @@ from appswitch.app.runner.updates import DeployRequest
 from appswitch.app.sandbox import lists
 from appswitch.app.status import RunnerBusy
 from appswitch.app.store.state import RunStatus, StateDir
-from appswitch.channel import runner_socket
 from appswitch.control import wire
+from appswitch.control.channel import runner_socket
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.docker.settings import DockerSettings
-from appswitch.installation import contents, pinning
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.linux.process import vitals
+from appswitch.linux.process import processes, vitals
 from appswitch.model.apps import app_tags
 from appswitch.model.switch_health import MIN_FREE_DESCRIPTORS
-from appswitch.switch import processes
+from appswitch.util import previous_release, release
+from appswitch.util.installation import contents, pinning
 
 #: Seconds between two attempts to start and stop parts while descriptors have run out.
 _SHORTAGE_RETRY_DELAY = 0.05

@@ -23,8 +23,8 @@ from appswitch.control.errors import SwitchError
 from appswitch.launch import allow_list_file
 from appswitch.model.options import proxy
 from appswitch.model.sandbox import environment
-from appswitch.text.command_line import UsageError
-from appswitch.text.diagnostics import print_stderr, warn
+from appswitch.util.text.command_line import UsageError
+from appswitch.util.text.diagnostics import print_stderr, warn
 
 _ON = "--sandbox"
 _OFF = "--no-sandbox"

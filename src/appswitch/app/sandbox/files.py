@@ -11,11 +11,11 @@ from appswitch.app.file.reading import Opener, display_path
 from appswitch.app.sandbox.settings import SandboxSettings
 from appswitch.control.errors import SwitchError
 from appswitch.features.sandbox.launch.survey import Survey
-from appswitch.installation import contents
 from appswitch.linux import libc
 from appswitch.model.sandbox.layout import contains
 from appswitch.model.sandbox.request import NEEDED_OPTIONS, SandboxError, SandboxRequest
-from appswitch.text.argument_parser import OptionParser
+from appswitch.util.installation import contents
+from appswitch.util.text.argument_parser import OptionParser
 
 
 class VisibleFiles:

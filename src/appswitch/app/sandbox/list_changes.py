@@ -5,7 +5,7 @@ from contextlib import closing
 
 from appswitch.app.copy.discovery import UserCopies
 from appswitch.app.session import IncompatibleRunner, Session
-from appswitch.text.diagnostics import warn
+from appswitch.util.text.diagnostics import warn
 
 _TIMEOUT = 20.0
 

@@ -13,7 +13,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from appswitch import formats
 from appswitch.app.file import releases
 from appswitch.app.options import ON, ClientFields, PartOptions
 from appswitch.app.sandbox.permissions import Permission
@@ -23,6 +22,7 @@ from appswitch.linux import folder_id, storage
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
 from appswitch.model.options.program_spec import ProgramSpec
+from appswitch.util import formats
 
 #: The suffix of an empty file, whose time says when the user has ended the sandbox of a `current` link.
 _ENDED = ".ended"

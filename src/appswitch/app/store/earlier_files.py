@@ -8,7 +8,6 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from appswitch import formats
 from appswitch.app.file import start_command
 from appswitch.app.file.git_layout import RepositoryPlace
 from appswitch.app.store import files
@@ -17,6 +16,7 @@ from appswitch.app.store.records import CopyRecord, Origin
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
 from appswitch.model.sandbox.user_folders import DOCKER
+from appswitch.util import formats
 
 _ENV_FILES, _COMMAND = "env-files.json", "command.json"
 

@@ -4,10 +4,10 @@ import json
 import os
 from collections.abc import Collection, Sequence
 
-from appswitch import formats
 from appswitch.app.store.state import StateDir
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
+from appswitch.util import formats
 
 
 class PartSet:

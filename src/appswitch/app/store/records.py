@@ -13,11 +13,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from appswitch import formats
 from appswitch.app.file import start_command
 from appswitch.app.store import files, state
 from appswitch.app.store.checkouts import KnownCheckout
 from appswitch.linux.folder_id import FolderId
+from appswitch.util import formats
 
 
 class DataFolder(NamedTuple):

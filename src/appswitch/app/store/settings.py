@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from appswitch import formats
 from appswitch.app.file import git_layout, start_command
 from appswitch.app.file.git_layout import RepositoryPlace
 from appswitch.app.store import earlier_files, files
 from appswitch.app.store.earlier_files import EarlierSettings
 from appswitch.model.options import host_ports
 from appswitch.model.options.host_ports import HostPorts
+from appswitch.util import formats
 
 
 class SharedCommand(NamedTuple):

@@ -14,7 +14,7 @@ from appswitch.features.containers.engines.settings import ENGINES, NAME, instal
 from appswitch.features.containers.runtime.options import has_keys
 from appswitch.features.containers.runtime.spec import Document
 from appswitch.model.identity import Refusal
-from appswitch.text.names import format_names
+from appswitch.util.text.names import format_names
 
 #: Seconds for each request to an engine.
 _TIMEOUT = 10.0

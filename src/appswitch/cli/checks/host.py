@@ -10,6 +10,7 @@ from appswitch import __version__
 from appswitch.cli import which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
 from appswitch.cli.logout import logout_warning
+from appswitch.cluster.router import membership
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.features.kernel import hooks
@@ -19,7 +20,6 @@ from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.linux.host import probe
 from appswitch.linux.isolation import control_groups, namespace, namespace_calls, program_cgroup
 from appswitch.linux.process import access
-from appswitch.router import membership
 from appswitch.switch import startup
 from appswitch.switch.policy import health
 from appswitch.trap import core

@@ -12,6 +12,8 @@ from typing import Any
 
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message, name_sources
 from appswitch.cli.output.formatting import Row
+from appswitch.cluster.router import membership
+from appswitch.cluster.router.membership import GOSSIP_PORT
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
@@ -21,11 +23,9 @@ from appswitch.model.options import dns_forward
 from appswitch.model.secure import tunnel_health
 from appswitch.model.secure.tunnel import NETWORK as TUNNEL_NETWORK
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.router import membership
-from appswitch.router.membership import GOSSIP_PORT
 from appswitch.switch import address_range
 from appswitch.switch.settings.spec import ClusterSpec, SwitchSpec
-from appswitch.text.names import format_each, group_names
+from appswitch.util.text.names import format_each, group_names
 lazy from appswitch.features.secure.router import identity
 
 #: The timeout of a probe in seconds, and the maximum number of cluster members that are probed, in parallel.

@@ -22,7 +22,7 @@ from appswitch.features.containers import install
 from appswitch.features.containers.engines import containerd
 from appswitch.features.containers.engines.settings import ENGINES, edited, installed, runc_of
 from appswitch.model.identity import Refusal
-from appswitch.text import saved_text
+from appswitch.util.text import saved_text
 
 _DEFAULT_WAIT, _MAX_WAIT = 20, 600
 _SCOPED_NOTICE = "Names are scoped by Compose project and Kubernetes namespace, and networks keep containers apart."

@@ -17,13 +17,13 @@ from appswitch.cli.autostart import own_command
 from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import RUN_DIR, Command, Values
 from appswitch.cli.settings.sources import collect
+from appswitch.cluster.router import membership
 from appswitch.control import client, last_failure, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import StopSwitch
 from appswitch.linux import storage
 from appswitch.linux.host import journal
-from appswitch.router import membership
 from appswitch.switch import logfile
 from appswitch.switch.settings.spec import SWITCH_SETTINGS
 

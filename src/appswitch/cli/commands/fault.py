@@ -14,7 +14,7 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, V
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.requests import AddFault, ClearFaults, ControlRequest, ListFaults
 from appswitch.model import faults
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 _MAX_NUMBER = 2**31 - 1
 _FROM = Option("--from", "PROGRAM", "only this client: a name, part, virtual IP or ID (default: all on this host)")

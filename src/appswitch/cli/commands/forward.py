@@ -20,7 +20,7 @@ from appswitch.launch import confine, execution
 from appswitch.linux.sockets import end_hold, sock_diag
 from appswitch.model.identity import Refusal, check_name, check_tags
 from appswitch.model.options import run_arguments
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 _NAME = Option("--name", "NAME", "serve under this name, and not on localhost")
 _VIA = Option("--via", "[USER@]HOST", "connect from this host, through ssh")

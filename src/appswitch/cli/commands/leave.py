@@ -4,11 +4,11 @@ import os
 
 from appswitch.cli.main import print_status
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, Values
+from appswitch.cluster.router import membership
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import LeaveCluster
 from appswitch.features.secure.files import identity_files, trust_file
-from appswitch.router import membership
 
 
 def main(values: Values) -> int:

@@ -1,6 +1,5 @@
 """`appswitch members`: lists the hosts of the cluster, or removes one."""
 
-from appswitch import release
 from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.commands import trust
 from appswitch.cli.key_replacement import replace_keys
@@ -11,6 +10,7 @@ from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ManageTrust
 from appswitch.model.cluster import host_release
+from appswitch.util import release
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
 _DROPPABLE = "KIND PROGRAMS TAGS SINCE SERVICES VERSION"

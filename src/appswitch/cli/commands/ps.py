@@ -11,7 +11,7 @@ from appswitch.control import listings
 from appswitch.control.requests import ListPrograms, ListServices
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import vip_behind
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 _MAX_ENTRIES = 2
 

@@ -13,7 +13,6 @@ from contextlib import ExitStack
 from functools import partial
 lazy import subprocess
 
-from appswitch import previous_release
 from appswitch.cli.main import disable_features, print_stderr, warn
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.control import client, sandbox_socket, wire
@@ -27,6 +26,7 @@ from appswitch.model.options import program_spec, run_arguments
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.sandbox import request as sandbox_request
 from appswitch.model.sandbox.request import AppliedProfile, SandboxRequest
+from appswitch.util import previous_release
 lazy from appswitch.cli import run_proxy
 lazy from appswitch.cli.autostart import launch, own_command
 lazy from appswitch.cli.parsing.hints import missing_program_hint

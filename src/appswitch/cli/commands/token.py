@@ -13,8 +13,8 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, V
 from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.cluster import token
 from appswitch.control.requests import GetToken, ManageTrust
-from appswitch.text import duration
-from appswitch.text.number import whole
+from appswitch.util.text import duration
+from appswitch.util.text.number import whole
 
 _LIMIT_OPTIONS = (
     Option("--ttl", "TIME", "how long it is valid, at most 10 years (default: 24h)"),

@@ -9,7 +9,7 @@ from appswitch.cli.output import top_table
 from appswitch.cli.output.formatting import report
 from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, either
 from appswitch.control.requests import GetTraffic
-from appswitch.text.names import merge_omissions
+from appswitch.util.text.names import merge_omissions
 lazy from appswitch.cli.output import top_screen
 
 #: The default and maximum period over which rates and latencies are computed, in seconds.

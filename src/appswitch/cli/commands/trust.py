@@ -19,8 +19,8 @@ from appswitch.cli.parsing.subcommands import ParentCommand, Subcommand
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, GetTrustStatus, ListMembers, ManageTrust
 from appswitch.linux.isolation import untrusted
-from appswitch.text import saved_text
-from appswitch.text.names import format_each, group_names
+from appswitch.util.text import saved_text
+from appswitch.util.text.names import format_each, group_names
 
 _FORCE = Option("--force", help="do it even if some hosts are not ready, and so may be cut off")
 #: The numbers of the last two stages.

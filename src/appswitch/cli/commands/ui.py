@@ -8,16 +8,16 @@ from contextlib import ExitStack
 
 from appswitch.cli.main import print_status
 from appswitch.cli.parsing.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.ui.copies import CopyStates
+from appswitch.cli.ui.site import BrowserLaunch, MapSite
 from appswitch.client import Client
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack
 from appswitch.switch.api.web import Application, HttpServer
-from appswitch.text.listen_address import LOOPBACK
-from appswitch.text.number import whole
-from appswitch.ui.copies import CopyStates
-from appswitch.ui.site import BrowserLaunch, MapSite
+from appswitch.util.text.listen_address import LOOPBACK
+from appswitch.util.text.number import whole
 
 
 def main(values: Values) -> int:

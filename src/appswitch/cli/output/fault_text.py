@@ -1,7 +1,7 @@
 """Describes an injected fault in words, for `appswitch fault` and `appswitch status`."""
 
 from appswitch.cli.output.formatting import Row, printable
-from appswitch.text.duration import decimal
+from appswitch.util.text.duration import decimal
 
 
 def effect_of(row: Row) -> str:

@@ -19,8 +19,8 @@ from appswitch.cli.parsing.options import OUTPUT, RUN_DIR, Option, UsageError, V
 from appswitch.control.requests import HistoryQuery
 from appswitch.model.apps import app_tags
 from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
-from appswitch.text.names import merge_omissions
-from appswitch.text.number import whole
+from appswitch.util.text.names import merge_omissions
+from appswitch.util.text.number import whole
 
 #: Maps column names to the functions that compute their cells.
 Cells = dict[str, Callable[[Row], object]]

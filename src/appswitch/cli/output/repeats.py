@@ -7,9 +7,9 @@ program connect to others, as when a web server's health page queries its databa
 from collections.abc import Hashable, Sequence
 
 from appswitch.cli.output.formatting import Row
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.apps import app_tags
 from appswitch.model.service import program_of
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Flows that differ only in these keys repeat each other.
 _VARYING_KEYS = ("time", "setup_us", "count")

@@ -21,7 +21,7 @@ from appswitch.cli.output import layout
 from appswitch.cli.output.formatting import Row
 from appswitch.cli.output.top_table import COLUMNS, droppable, format_rate, is_degraded, sort_rows, state
 from appswitch.control.errors import SwitchError
-from appswitch.text.diagnostics import one_line
+from appswitch.util.text.diagnostics import one_line
 
 _REFRESH_INTERVAL = 1.0
 #: The number of lines outside the table's body: the summary, the warnings, the header and the key help.

@@ -1,19 +1,19 @@
-"""Defines `Command`, the description of a command, and parses its arguments with `text.argument_parser`.
+"""Defines `Command`, the description of a command, and parses its arguments with `util.text.argument_parser`.
 
 The module is small and avoids named tuples, because `appswitch run` waits for its import.
 """
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 
-from appswitch.text.command_line import HELP as HELP
-from appswitch.text.command_line import RUN_DIR as RUN_DIR
-from appswitch.text.command_line import Option as Option
-from appswitch.text.command_line import UnknownOption
-from appswitch.text.command_line import UsageError as UsageError
-from appswitch.text.command_line import Values as Values
-from appswitch.text.command_line import either as either
-lazy from appswitch.text.argument_parser import OptionParser
-lazy from appswitch.text.similar import similar_names
+from appswitch.util.text.command_line import HELP as HELP
+from appswitch.util.text.command_line import RUN_DIR as RUN_DIR
+from appswitch.util.text.command_line import Option as Option
+from appswitch.util.text.command_line import UnknownOption
+from appswitch.util.text.command_line import UsageError as UsageError
+from appswitch.util.text.command_line import Values as Values
+from appswitch.util.text.command_line import either as either
+lazy from appswitch.util.text.argument_parser import OptionParser
+lazy from appswitch.util.text.similar import similar_names
 
 #: The prefix of AppSwitch's environment variables.
 VARIABLE_PREFIX = "APPSWITCH_"

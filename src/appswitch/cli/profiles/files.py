@@ -9,7 +9,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.linux.isolation import untrusted
 from appswitch.model.options import profile
 from appswitch.model.sandbox.user_folders import UserFolders
-from appswitch.text import saved_text, toml_errors, toml_limits
+from appswitch.util.text import saved_text, toml_errors, toml_limits
 
 EXAMPLES = f"{os.path.dirname(__file__)}/examples"
 MAX_FILE_SIZE = 1 << 20

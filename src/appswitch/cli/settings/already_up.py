@@ -7,7 +7,7 @@ from importlib import import_module
 from typing import Any, NamedTuple
 
 import appswitch
-from appswitch import __version__, formats, previous_release, release
+from appswitch import __version__
 from appswitch.cli import readiness
 from appswitch.cli.commands.join import membership_message, warn_if_unreachable
 from appswitch.cli.main import print_status, warn
@@ -15,18 +15,19 @@ from appswitch.cli.parsing.options import Values
 from appswitch.cli.settings import cluster_upgrade, saved, startup
 from appswitch.cli.settings.sources import Config
 from appswitch.cli.which_switch import ALREADY_UP
+from appswitch.cluster.router.membership import SavedOption, saved_options
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
-from appswitch.router.membership import SavedOption, saved_options
 from appswitch.switch import address_range
 from appswitch.switch.settings.cluster import resolve_membership
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SwitchSpec
+from appswitch.util import formats, previous_release, release
 lazy from appswitch.switch.policy import health
 
 #: The switch's main modules. They are imported before an upgrade, so that a broken installation fails early.
-_MAIN_MODULES = ("assembly", "switch.startup", "router.router", "relay.relay", "trap.loop")
+_MAIN_MODULES = ("assembly", "switch.startup", "cluster.router.router", "relay.relay", "trap.loop")
 
 
 class RunningSwitch(NamedTuple):

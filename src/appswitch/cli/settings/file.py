@@ -13,8 +13,8 @@ from appswitch.cli.parsing.options import UsageError, suggestion
 from appswitch.control.errors import SwitchError
 from appswitch.linux.isolation import untrusted
 from appswitch.switch.settings.spec import SETTINGS, SwitchSpec
-from appswitch.text import saved_text
-from appswitch.text.toml_limits import check_limits
+from appswitch.util.text import saved_text
+from appswitch.util.text.toml_limits import check_limits
 
 SYSTEM_PATH = "/etc/appswitch/appswitch.toml"
 _MAX_SIZE = 1 << 20

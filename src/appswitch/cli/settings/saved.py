@@ -9,8 +9,8 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from appswitch.cli.settings.sources import Config, SettingSource, lifted_by_empty_variable
+from appswitch.cluster.router.membership import SavedOption
 from appswitch.control.errors import SwitchError
-from appswitch.router.membership import SavedOption
 from appswitch.switch.settings.spec import SETTINGS, SWITCH_SETTINGS
 
 #: The value of --reset that resets every setting.

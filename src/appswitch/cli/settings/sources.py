@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 from appswitch.cli.main import warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
 from appswitch.cli.settings import file as settings_file
+from appswitch.cluster.router.membership import ENVIRONMENT, FLAG
 from appswitch.control.errors import SwitchError
-from appswitch.router.membership import ENVIRONMENT, FLAG
 from appswitch.switch.settings.spec import SETTINGS, ClusterSpec, Setting, SwitchSpec
 
 CONFIG = Option("--config", "FILE", "settings in TOML (default: see `appswitch config --help`)")

@@ -6,6 +6,7 @@ from dataclasses import replace
 from appswitch.cli.main import warn
 from appswitch.cli.settings.sources import Config
 from appswitch.cluster import underlay
+from appswitch.cluster.router import membership
 from appswitch.cluster.token import encode
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
@@ -17,7 +18,6 @@ from appswitch.linux.network import addresses
 from appswitch.model.options import proxy
 from appswitch.model.options.exposure import ANY4, ANY6
 from appswitch.model.serving.placement import MAX_DEFAULT_WORKERS
-from appswitch.router import membership
 from appswitch.switch import address_range
 from appswitch.switch.settings.cluster import default_host_name, resolve_membership
 from appswitch.switch.settings.effective import Settings

@@ -17,11 +17,11 @@ from typing import Any
 
 from appswitch.features.docker.datagrams import DatagramPort, FindServer
 from appswitch.features.docker.ports import TCP, Place
-from appswitch.features.forward.dial import Dial
-from appswitch.gateway.splice import Splices
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.peer import tcp
+from appswitch.linux.sockets import tcp
+from appswitch.linux.sockets.dial import Dial
+from appswitch.linux.sockets.splice import Splices
 
 _Address = tuple[str, int]
 _BACKLOG = 65535  # the kernel lowers it to net.core.somaxconn

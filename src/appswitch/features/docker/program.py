@@ -22,7 +22,7 @@ from appswitch.features.docker.settings import DockerSettings
 from appswitch.features.docker.tracker import Tracker
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import forked
-from appswitch.switch.processes import set_process_name
+from appswitch.linux.process.processes import set_process_name
 
 _NAME = "the Docker proxy"
 

@@ -13,8 +13,8 @@ The command does what a program cannot: it asks the switch (`checks`), opens the
 forks the process that runs ssh (`ssh`). It then executes `program` with a `Job`, under `appswitch run`. Only the third
 row needs no switch.
 
-`target` connects to one target and tracks its health. `gateway.splice` copies between two sockets. `tunnel` carries
-many connections, each a `stream`, over one pair of pipes, and `tunnel_client` keeps such a tunnel up.
+`target` connects to one target and tracks its health. `linux.sockets.splice` copies between two sockets. `tunnel`
+carries many connections, each a `stream`, over one pair of pipes, and `tunnel_client` keeps such a tunnel up.
 `ssh_config` keeps its ssh apart from the user's other sessions, `logins` limits refused logins, and `waiting_clients`
 holds the clients while the link is down.
 """

@@ -9,7 +9,7 @@ from appswitch.model.apps import app_tags
 from appswitch.model.options import forwarder_tags
 from appswitch.model.policy.groups import GROUP
 from appswitch.model.serving.awaited_service import AwaitedService
-from appswitch.text.similar import similar_names
+from appswitch.util.text.similar import similar_names
 
 _Row = Mapping[str, Any]
 

@@ -13,7 +13,7 @@ from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.identity import Refusal, check_name, quoted
 from appswitch.model.options import forwarder_tags, health
 from appswitch.model.options.program_spec import ProgramSpec
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 #: The maximum number of ports of one forwarder.
 MAX_FORWARDS = 256

@@ -12,14 +12,14 @@ from typing import Any, Protocol
 
 from appswitch.features.forward.client_owners import ClientOwners
 from appswitch.features.forward.job import ForwardError, Job, PortForward
-from appswitch.gateway.splice import MAX_PIPES, prepare
 from appswitch.linux.events.acceptor import RETRY_DELAY, Acceptor
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.sockets import sock_diag, tcp_queues
+from appswitch.linux.sockets.splice import MAX_PIPES, prepare
+from appswitch.linux.sockets.tcp import reset, socket_of
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
-from appswitch.peer.tcp import reset, socket_of
 
 _BACKLOG = 65535  # the kernel lowers it to net.core.somaxconn
 _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)

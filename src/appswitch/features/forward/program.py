@@ -23,12 +23,12 @@ from appswitch.features.forward.resolver import addresses_of
 from appswitch.features.forward.target import ForwardTarget, TargetStatus
 from appswitch.features.forward.tunnel import Tunnel
 from appswitch.features.forward.tunnel_client import TunnelClient
-from appswitch.gateway.splice import Splices
 from appswitch.linux.events.async_loop import AsyncLoop
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.process import forked
-from appswitch.peer.tcp import reset
-from appswitch.switch.processes import set_process_name
+from appswitch.linux.process.processes import set_process_name
+from appswitch.linux.sockets.splice import Splices
+from appswitch.linux.sockets.tcp import reset
 
 #: Seconds for which a forwarder with a name keeps serving its open connections after SIGTERM.
 _STOP_TIMEOUT = 5.0

@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import Any, NamedTuple
 
-from appswitch import formats
+from appswitch.util import formats
 
 GREETING_PREFIX = b"appswitch-forward "
 GREETING = b"%s%d\n" % (GREETING_PREFIX, formats.FORWARD_TUNNEL)

@@ -13,7 +13,7 @@ from appswitch.features.forward.job import ForwardError, Job
 from appswitch.features.forward.target import TargetStatus
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.options import health
-from appswitch.text import diagnostics
+from appswitch.util.text import diagnostics
 
 _STDOUT = 1
 _STDERR = 2

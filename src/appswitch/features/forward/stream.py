@@ -9,12 +9,11 @@ from typing import Protocol
 
 from appswitch.features.forward import protocol
 from appswitch.features.forward.protocol import MAX_PAYLOAD_SIZE, MIN_WINDOW, NUMBER, FrameKind, ProtocolError
-from appswitch.gateway import splice
-from appswitch.gateway.splice import LINGER_TIMEOUT, Linger
 from appswitch.linux.events.event_loop import EventLoop
-from appswitch.linux.sockets import tcp_queues
+from appswitch.linux.sockets import splice, tcp_queues
 from appswitch.linux.sockets.sockopt import TCP_NOTSENT_LOWAT
-from appswitch.peer.tcp import END_AT_CLOSE, has_failed, reset_on_close
+from appswitch.linux.sockets.splice import LINGER_TIMEOUT, Linger
+from appswitch.linux.sockets.tcp import END_AT_CLOSE, has_failed, reset_on_close
 
 _URGENT = int(socket.MSG_OOB)
 #: Otherwise the kernel would hold several megabytes at each end for every slow reader.

@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NamedTuple
 
-from appswitch.features.forward.dial import Dial
 from appswitch.features.forward.job import Job, PortForward
 from appswitch.features.forward.resolver import Resolver
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.sockets.dial import Dial
 
 #: Seconds after which a silent target counts as failing. Its clients keep waiting for TCP's own timeout.
 _SILENCE_TIMEOUT = 5.0

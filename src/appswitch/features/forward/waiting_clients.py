@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.sockopt import SO_RCVLOWAT
-from appswitch.peer.tcp import reset
+from appswitch.linux.sockets.tcp import reset
 
 #: Seconds for which a client waits for a lost link. That is about as long as TCP retries a handshake.
 _CLIENT_TIMEOUT = 120.0

@@ -8,7 +8,7 @@ import errno
 import zlib
 from pathlib import Path
 
-from appswitch.installation import pinning
+from appswitch.util.installation import pinning
 
 DIRECTORY = Path(__file__).with_name("bin")
 SUFFIX = ".bpf"

@@ -12,8 +12,8 @@ from contextlib import closing, suppress
 from functools import partial
 from typing import NoReturn
 
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
 from appswitch.control.errors import SwitchError
 from appswitch.features.kernel import hooks
 from appswitch.features.kernel.launch import network_files

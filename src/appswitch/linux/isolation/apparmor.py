@@ -5,7 +5,7 @@ import os
 import shlex
 import sys
 
-from appswitch.installation import script
+from appswitch.util.installation import script
 
 PROFILE_DIR = "/etc/apparmor.d"
 _PACKAGED_PATH = "/usr/bin/appswitch"

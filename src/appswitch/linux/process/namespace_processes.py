@@ -8,8 +8,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import pidfd, procfs
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_NAMESPACES = 1024
 #: This many of the latest pids are examined again, because a process has its pid shortly before /proc shows it.

@@ -10,7 +10,7 @@ from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like
 from appswitch.model.identity import Refusal
 from appswitch.model.options.exposure import BY_HOST, PublishedSocket
 from appswitch.model.service import TCP, Service
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 #: The maximum number of host ports that one program may open.
 MAX_OPENINGS = 32

@@ -8,9 +8,9 @@ upgraded.
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from appswitch import previous_release, release
-from appswitch.text.names import format_names
-from appswitch.text.number import whole
+from appswitch.util import previous_release, release
+from appswitch.util.text.names import format_names
+from appswitch.util.text.number import whole
 
 #: The gossip tags that hold a member's version of AppSwitch, and its release number.
 VERSION_TAG, NUMBER_TAG = "appswitch", "release"

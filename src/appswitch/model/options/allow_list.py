@@ -12,7 +12,7 @@ from typing import NamedTuple
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model import domains
 from appswitch.model.address import is_v4, pack
-from appswitch.text.number import span, whole
+from appswitch.util.text.number import span, whole
 
 #: The entry that allows nothing. It is also the normalized form of a list without entries.
 NONE = "none"

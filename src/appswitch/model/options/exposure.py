@@ -11,7 +11,7 @@ from appswitch.model.address import OWN_LINK, is_any, is_loopback, loopback_like
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 ANY4, ANY6 = "0.0.0.0", "::"
 #: The `port` of a socket of `--open`, where each request's Host header chooses the service and its port.

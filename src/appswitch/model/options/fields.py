@@ -6,8 +6,8 @@ Every `appswitch run` imports this module, so whatever only validation needs is 
 from typing import Any, Protocol, Required, Self, TypedDict, Unpack, overload
 
 lazy from appswitch.model.identity import Refusal
-lazy from appswitch.text import duration
-lazy from appswitch.text.number import whole
+lazy from appswitch.util.text import duration
+lazy from appswitch.util.text.number import whole
 
 NEVER = float("inf")
 

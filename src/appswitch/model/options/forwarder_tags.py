@@ -2,7 +2,7 @@
 
 from appswitch.model.address import is_loopback
 from appswitch.model.identity import Identity
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 #: The program lends its user's ssh login. It serves only that user's programs on this host, whatever the policy says.
 PRIVATE = ("forward.private", "true")

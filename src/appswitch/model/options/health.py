@@ -6,8 +6,8 @@ from typing import NamedTuple
 from appswitch.model.identity import Refusal
 from appswitch.model.options.program_spec import ProgramSpec
 from appswitch.model.states import STARTING, UNHEALTHY, UP
-from appswitch.text import diagnostics
-from appswitch.text.number import whole
+from appswitch.util.text import diagnostics
+from appswitch.util.text.number import whole
 
 TCP, HTTP, COMMAND = "tcp", "http", "cmd"
 #: A forwarder is not probed, but reports its health on the socket whose number is in this variable. It sends a report

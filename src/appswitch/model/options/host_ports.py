@@ -4,7 +4,7 @@ import re
 from collections.abc import Iterable
 
 from appswitch.linux.sockets.sockopt import DNS_PORT
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 #: Sorted port numbers, or `ALL`.
 HostPorts = tuple[int, ...]

@@ -8,9 +8,9 @@ import re
 from collections.abc import Collection, Mapping, Sequence
 
 from appswitch.model.options import allow_list
-from appswitch.text.command_line import Option, either
-from appswitch.text.digest import sha256
-from appswitch.text.similar import similar_names
+from appswitch.util.text.command_line import Option, either
+from appswitch.util.text.digest import sha256
+from appswitch.util.text.similar import similar_names
 
 NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,62}")
 #: A sandbox gets these for each project, unless the profile sets them, or turns them off with `false`.

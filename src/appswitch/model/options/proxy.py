@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from appswitch.model import domains
 from appswitch.model.address import is_any, is_link_local6, is_loopback, is_multicast, pack, unpack
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 HTTP = "http"
 #: The value of `--egress-proxy` that means no proxy.

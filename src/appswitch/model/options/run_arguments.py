@@ -5,7 +5,7 @@ from typing import Any
 from appswitch.model.options import epoll_trap
 from appswitch.model.options.fields import Field, Flag, Repeated, When
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
-from appswitch.text.command_line import Option, UsageError, Values
+from appswitch.util.text.command_line import Option, UsageError, Values
 
 _MAX_COMMAND_LENGTH = 4096
 

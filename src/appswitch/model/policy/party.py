@@ -2,11 +2,11 @@
 
 from typing import Any, NamedTuple
 
-from appswitch import previous_release
 from appswitch.model.address import pack, unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers.engine_tags import unscoped
 from appswitch.model.identity import Tags
+from appswitch.util import previous_release
 
 #: The `uid` of a side of a policy's [[test]] that states none. Unlike None, it matches no rule.
 NO_UID = -1

@@ -6,7 +6,6 @@ A `Party` is either side. By the *group rule*, programs may connect only if thei
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback
 from appswitch.model.apps import app_tags
 from appswitch.model.apps.app_tags import from_different_files, strict_denial
@@ -19,6 +18,7 @@ from appswitch.model.policy.party import Party
 from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.rules import ALLOW, AUDIT, DENY
 from appswitch.model.service import Service
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_CACHED_VERDICTS = 10_000
 _ITSELF = Verdict(True, "a program may always reach itself")

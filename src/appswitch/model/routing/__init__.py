@@ -17,7 +17,7 @@ picks among endpoints, and `balance` among instances.
 
 Some addresses stand for a part of a virtual IP: an instance's, or that of another host of the application (`redirect`).
 `table.redirects` finds them, and the route is that to the virtual IP with fewer instances. The records that publish
-these addresses come from `switch/instance_addresses.py` and `router/native_ports.py`.
+these addresses come from `switch/instance_addresses.py` and `cluster/router/native_ports.py`.
 
 `host_loopback` decides whether a connect to localhost that finds no listener goes to the machine's. `successors` picks
 the listeners that take over the connections of a closed one.

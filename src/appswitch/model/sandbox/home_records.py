@@ -4,8 +4,8 @@ A *record* ties a home to the folder's identity and to a profile, or to none. Th
 the tools that are installed in it know its path.
 """
 
-from appswitch import formats
-from appswitch.text.digest import sha256
+from appswitch.util import formats
+from appswitch.util.text.digest import sha256
 
 #: The folder among the homes that has their records.
 FOLDER = ".projects"

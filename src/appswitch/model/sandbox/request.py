@@ -1,7 +1,7 @@
 """The options of `appswitch run` that describe a sandbox, and the checks that need no file."""
 
 from appswitch.model.sandbox import environment
-from appswitch.text.command_line import Option, UsageError, Values
+from appswitch.util.text.command_line import Option, UsageError, Values
 
 #: The values of --leftovers.
 AUTO, STOP, KEEP = "auto", "stop", "keep"

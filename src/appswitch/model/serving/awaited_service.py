@@ -8,8 +8,8 @@ from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.states import HEALTHY
-from appswitch.text.number import whole
-from appswitch.text.similar import similar_names
+from appswitch.util.text.number import whole
+from appswitch.util.text.similar import similar_names
 
 _Rows = Sequence[Mapping[str, Any]]
 _PORTS_LISTED = 8

@@ -5,7 +5,7 @@ from collections import Counter
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from appswitch.previous_release import TRAFFIC_DETAILS
+from appswitch.util.previous_release import TRAFFIC_DETAILS
 
 
 @dataclass(slots=True)

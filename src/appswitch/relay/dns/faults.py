@@ -14,7 +14,6 @@ from dataclasses import dataclass, field
 from appswitch.dns import message as dns
 from appswitch.dns.forward import Stats
 from appswitch.dns.resolv_conf import MARKERS
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model import faults
 from appswitch.model.faults import InjectedFault
 from appswitch.model.identity import DOMAIN
@@ -25,6 +24,7 @@ from appswitch.relay.dns.resolver_file import ResolverFile
 from appswitch.relay.program import RelayProgram
 from appswitch.table import names
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds without a query after which a lookup is over.
 _LOOKUP_TIMEOUT = 1.0

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model import domains
 from appswitch.model.address import pack
 from appswitch.model.apps import app_tags
@@ -22,6 +21,7 @@ from appswitch.relay.dns.searches import SEARCH_TIME, EngineSearches
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.util.limits.log_limiter import LogLimiter
 
 #: In _INTERVAL seconds, a program gets at most one denial for each name, and _MAX_DENIALS in total.
 _INTERVAL, _MAX_DENIALS = 1.0, 200

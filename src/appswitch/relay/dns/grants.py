@@ -11,7 +11,6 @@ from functools import lru_cache, partial
 from appswitch.dns import addresses
 from appswitch.dns import message as dns
 from appswitch.dns.forward import OnAnswer, Stats
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Callback, Timers
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model import domains
@@ -26,6 +25,7 @@ from appswitch.table import compiled
 from appswitch.table.outside import grants
 from appswitch.table.outside.grant_writer import GrantWriter
 from appswitch.table.store import Table
+from appswitch.util.limits.log_limiter import LogLimiter
 
 log = logging.getLogger("appswitch.relay")
 

@@ -5,7 +5,6 @@ from collections.abc import Callable
 from functools import partial
 
 from appswitch.dns import message as dns
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import Container
@@ -15,6 +14,7 @@ from appswitch.relay.dns.query import Action, ProgramQuery
 from appswitch.relay.dns.recording import INTERVAL, MAX_FLOWS, DnsRecording
 from appswitch.table.outside.dns_servers import is_outside_server
 from appswitch.table.store import Table
+from appswitch.util.limits.log_limiter import LogLimiter
 
 _UPDATE = "the switch intercepted a DNS update: to reach this server, add --direct-dns"
 _REFUSED = (

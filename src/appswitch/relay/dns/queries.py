@@ -11,7 +11,6 @@ from appswitch.dns import aliases
 from appswitch.dns import message as dns
 from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, with_addresses
 from appswitch.dns.forward import Stats
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import unpack
 from appswitch.model.apps import url_names
@@ -35,6 +34,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.table.outside.hosts_file import HostsFile
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS
+from appswitch.util.limits.log_limiter import LogLimiter
 lazy from appswitch.relay.dns.faults import LookupFaults
 
 log = logging.getLogger("appswitch.relay")

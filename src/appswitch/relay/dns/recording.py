@@ -10,8 +10,6 @@ from ipaddress import ip_address
 from appswitch.dns import message as dns
 from appswitch.dns.addresses import name_text
 from appswitch.dns.lookups import MAX_GROUPS, MAX_NAMES, Lookups
-from appswitch.limits.bounded_dict import BoundedDict
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.model.identity import DOMAIN
 from appswitch.model.telemetry.flow import unresolved
@@ -20,7 +18,9 @@ from appswitch.table import names
 from appswitch.table.store import Table
 from appswitch.table.telemetry import dns_names
 from appswitch.table.telemetry.flows import Recorder
-from appswitch.text.similar import similar_names
+from appswitch.util.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.log_limiter import LogLimiter
+from appswitch.util.text.similar import similar_names
 
 #: In INTERVAL seconds, a program gets at most one flow per name and MAX_FLOWS in total.
 INTERVAL, MAX_FLOWS = 2.0, 10

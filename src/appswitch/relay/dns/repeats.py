@@ -11,7 +11,6 @@ from collections import Counter
 from appswitch.dns import message as dns
 from appswitch.dns.forward import Stats
 from appswitch.dns.resolv_conf import ResolvConf
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import features
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device
@@ -22,6 +21,7 @@ from appswitch.relay.dns.replies import MESSAGE_OFFSET, CachedReply, DnsReplyCac
 from appswitch.relay.packets import packets
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 lazy from appswitch.relay.dns.hosts_cache import HostsCache
 lazy from appswitch.relay.dns.offload import DnsOffload
 

@@ -7,8 +7,8 @@ cached reply only needs those fields patched.
 from collections.abc import Callable, Hashable, Sequence
 from itertools import cycle
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import DNS_PORT
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Only short packets are cached, so the cache takes about 3 MiB, and more only for replies that vary.
 MAX_ENTRIES = 2048

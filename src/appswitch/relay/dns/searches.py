@@ -6,9 +6,9 @@ search domain. A program may exit at any answer, so the search is judged at its 
 
 from collections.abc import Callable
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.containers import engine_dns
 from appswitch.model.containers.container import Container
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The seconds within which queries count as steps of one search.
 SEARCH_TIME = 10.0

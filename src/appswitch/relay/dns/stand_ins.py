@@ -11,7 +11,6 @@ from contextlib import suppress
 from appswitch.dns import answers
 from appswitch.dns import message as dns
 from appswitch.dns.forward import OnAnswer
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timers
 from appswitch.model import stand_ins
 from appswitch.model.address import unpack
@@ -19,6 +18,7 @@ from appswitch.model.routing import proxying
 from appswitch.relay.dns.query import ProgramQuery
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds to wait for the resolvers. Some networks drop queries for outside names, and a client gives up after 5 s.
 _TIMEOUT = 2.0

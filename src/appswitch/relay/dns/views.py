@@ -7,7 +7,6 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch.dns.answers import Decision, NameDirectory, WithAliases, WithExpectedNames
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model.address import ANY, pack, unpack
 from appswitch.model.holds import Hold
 from appswitch.model.identity import Identity, vip_behind
@@ -15,6 +14,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.table import held_names, instances, names
 from appswitch.table.cluster import reserved_names
 from appswitch.table.store import Table
+from appswitch.util.limits.log_limiter import LogLimiter
 
 log = logging.getLogger("appswitch.relay")
 

@@ -13,13 +13,13 @@ from typing import NamedTuple
 from appswitch.dns import resolv_conf
 from appswitch.dns.forward import OnResponse, UpstreamAttempt
 from appswitch.dns.inquiries import Send
-from appswitch.header.datagram import DATA, Datagram
 from appswitch.model.cluster.gateway import RESOLVER
 from appswitch.model.policy.party import Party
 from appswitch.model.routing import balance
 from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.egress_gateways import EgressGateways
+from appswitch.peer.header.datagram import DATA, Datagram
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.table.store import Table
 

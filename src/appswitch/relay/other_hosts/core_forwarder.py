@@ -9,13 +9,13 @@ from functools import partial
 from types import ModuleType
 from typing import NamedTuple
 
-from appswitch.header.connection import tags_text
-from appswitch.header.datagram import ANSWER, DATA, FIRST, REST, DatagramCounters
-from appswitch.header.keys import HeaderKey
-from appswitch.header.party import party_bytes
-from appswitch.header.window import Window, Windows
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.network import device
+from appswitch.peer.header.connection import tags_text
+from appswitch.peer.header.datagram import ANSWER, DATA, FIRST, REST, DatagramCounters
+from appswitch.peer.header.keys import HeaderKey
+from appswitch.peer.header.party import party_bytes
+from appswitch.peer.header.window import Window, Windows
 from appswitch.relay.device_queue import DeviceQueue
 from appswitch.relay.other_hosts.path_limits import PathLimit
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer

@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from itertools import count
 from math import inf
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, LeaseStep, ServicePort
 from appswitch.model.service import PeerEndpoint
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds between the requests for one port. A lease that is in use is renewed before it expires.
 RENEWAL_INTERVAL = 0.75 * DURATION

@@ -13,11 +13,11 @@ from functools import partial
 from typing import NamedTuple
 
 from appswitch.dns.forward import Stats
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.model.address import ANY
 from appswitch.model.service import PeerEndpoint
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.table.store import Table
 

@@ -10,14 +10,14 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram
 from appswitch.model.address import ANY, is_loopback
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.cluster.relay_messages import RelayAnswer, WhoLacks, WhoListens
 from appswitch.model.identity import vip_behind
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram
 from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import QUERY_NUMBER, HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer

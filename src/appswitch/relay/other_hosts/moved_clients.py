@@ -5,7 +5,7 @@ Each datagram of a client also tells that address, but a client that only receiv
 
 from collections.abc import Iterable
 
-from appswitch.header.datagram import ANSWER
+from appswitch.peer.header.datagram import ANSWER
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.table.store import Table
 

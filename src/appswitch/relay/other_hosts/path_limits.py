@@ -13,9 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from appswitch.header.datagram import MAX_SIZE
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.network import routes
+from appswitch.peer.header.datagram import MAX_SIZE
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The UDP payload that every path is assumed to carry: IPv6's minimum MTU, less its headers.
 SAFE_SIZE = 1232

@@ -1,8 +1,9 @@
 """The UDP socket through which this process exchanges authenticated datagrams with the relays of other hosts.
 
 The relay and the gateway each have one. A process has a random epoch (or incarnation), which others put into each
-datagram for it, so that datagrams for an earlier epoch cannot be replayed. `header.datagram` defines the format. The
-supervisor holds the socket, the epoch and the replay windows for the next process, so other hosts notice no restart.
+datagram for it, so that datagrams for an earlier epoch cannot be replayed. `peer.header.datagram` defines the format.
+The supervisor holds the socket, the epoch and the replay windows for the next process, so other hosts notice no
+restart.
 """
 
 import logging
@@ -16,13 +17,6 @@ from dataclasses import dataclass
 from functools import partial
 
 from appswitch.dns.forward import Stats
-from appswitch.header import datagram
-from appswitch.header.batches import BatchVerifier, encode_batch
-from appswitch.header.datagram import Datagram, DatagramCounters
-from appswitch.header.keys import KeyRing
-from appswitch.header.parts import PartReassembler, split
-from appswitch.header.refused import HeaderRefused, Unauthenticated
-from appswitch.header.window import Windows
 from appswitch.linux import features
 from appswitch.linux.events.event_loop import EventCallback, EventLoop
 from appswitch.linux.sockets import udp_offload
@@ -34,6 +28,13 @@ from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.secure import tunnel
 from appswitch.model.service import PeerEndpoint
+from appswitch.peer.header import datagram
+from appswitch.peer.header.batches import BatchVerifier, encode_batch
+from appswitch.peer.header.datagram import Datagram, DatagramCounters
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.parts import PartReassembler, split
+from appswitch.peer.header.refused import HeaderRefused, Unauthenticated
+from appswitch.peer.header.window import Windows
 from appswitch.peer.listening import PersistentWindows
 from appswitch.peer.source_check import check_source
 from appswitch.relay.other_hosts import path_limits

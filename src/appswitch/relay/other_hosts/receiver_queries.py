@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from functools import lru_cache, partial
 
 from appswitch.dns.forward import Stats
-from appswitch.header import datagram
 from appswitch.model.address import ANY
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import UDP
+from appswitch.peer.header import datagram
 from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer

@@ -5,12 +5,12 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from appswitch.dns.forward import Stats
-from appswitch.header.datagram import ASK, Datagram
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import ANY
 from appswitch.model.cluster import refusal_lease
 from appswitch.model.cluster.refusal_lease import LeaseMessage, LeaseStep, ServicePort
 from appswitch.model.service import TCP, UDP, PeerEndpoint
+from appswitch.peer.header.datagram import ASK, Datagram
 from appswitch.relay.other_hosts.granted_leases import GrantedLeases
 from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer

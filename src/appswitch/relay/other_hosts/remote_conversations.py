@@ -15,9 +15,6 @@ from math import inf
 from random import Random
 
 from appswitch.dns.forward import Stats
-from appswitch.header import datagram, scoped_loopback
-from appswitch.header.datagram import Datagram
-from appswitch.header.scoped_loopback import is_within_vip
 from appswitch.linux.sockets import udp_offload
 from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.containers.engine_tags import has_rules, isolation_reason
@@ -29,6 +26,9 @@ from appswitch.model.routing.resolve import may_deliver
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import UDP, PeerEndpoint, Service, instance_number, program_of
 from appswitch.model.states import FAILING
+from appswitch.peer.header import datagram, scoped_loopback
+from appswitch.peer.header.datagram import Datagram
+from appswitch.peer.header.scoped_loopback import is_within_vip
 from appswitch.relay.other_hosts import socket_queries
 from appswitch.relay.other_hosts.host_queries import QUERY_NUMBER, relays_for
 from appswitch.relay.other_hosts.listener_queries import ROW_QUERY_SIZE, TCP_QUERY_SIZE, find_listener, lacks_row

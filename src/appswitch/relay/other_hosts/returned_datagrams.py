@@ -6,13 +6,13 @@ the payload of the error NOBODY, after one marker byte.
 
 from dataclasses import dataclass
 
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import FourTuple, Packet
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.conntrack import Hop, Key
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MARKER = b"\1"
 #: Seconds for which further datagrams of a conversation may come back after its flow was dropped.

@@ -13,9 +13,9 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import count
 
-from appswitch.header.datagram import ASK, Datagram
 from appswitch.linux.events.timers import Timers
 from appswitch.model.address import ANY
+from appswitch.peer.header.datagram import ASK, Datagram
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 
 #: Other queries begin with a number that is never this large.

@@ -8,9 +8,9 @@ The IDs of fragments have 16 bits in IPv4 and 32 bits in IPv6, and wrap around.
 import itertools
 import struct
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import Packet
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The number of one program's packets whose fragments may be in progress.
 MAX_INCOMPLETE = 64

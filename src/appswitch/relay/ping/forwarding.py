@@ -14,7 +14,6 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import credentials
@@ -24,6 +23,7 @@ from appswitch.relay.packets.packets import ICMP, ICMPV6, Packet
 from appswitch.relay.ping import echo
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.socket_queue import QUEUE_FULL
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds without a request after which a socket is closed.
 IDLE_TIMEOUT = 30.0

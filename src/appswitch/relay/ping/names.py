@@ -3,7 +3,6 @@
 from collections.abc import Callable, Hashable, Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
 from appswitch.model.routing import ping
@@ -14,6 +13,7 @@ from appswitch.relay.other_hosts.remote_conversations import MAX_CANDIDATES
 from appswitch.relay.program import RelayProgram
 from appswitch.table.containers import name_visibility
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_CACHED = 1024
 

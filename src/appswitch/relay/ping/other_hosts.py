@@ -14,14 +14,14 @@ from dataclasses import dataclass
 from functools import partial
 from itertools import count
 
-from appswitch.header import datagram
-from appswitch.header.datagram import Datagram
 from appswitch.linux.events.timers import Timers
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing.ping import SERVERS_POLICY, MayPing
 from appswitch.model.routing.results import Deny, Refuse
 from appswitch.model.service import instance_number, program_of
 from appswitch.model.telemetry.flow import NO_OWNER
+from appswitch.peer.header import datagram
+from appswitch.peer.header.datagram import Datagram
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.ping.names import NameDecisions, PingedName
 from appswitch.relay.ping.recording import PingRecorder

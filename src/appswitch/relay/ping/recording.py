@@ -2,7 +2,6 @@
 
 import time
 
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model.address import unpack
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.ping import MayPing
@@ -14,6 +13,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.table import redirects
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.util.limits.log_limiter import LogLimiter
 
 #: Equal outcomes are recorded once in this many seconds, so that a flood neither writes the table for each request nor
 #: displaces the flows of others. In that time, at most `_BURST` different ones are recorded for each program.

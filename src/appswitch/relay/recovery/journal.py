@@ -5,9 +5,9 @@ from typing import Any
 
 import msgpack
 
-from appswitch.header.datagram import DATA, Datagram
-from appswitch.header.party import parse_party, party_bytes
 from appswitch.linux.record_log import RecordLog, read_records
+from appswitch.peer.header.datagram import DATA, Datagram
+from appswitch.peer.header.party import parse_party, party_bytes
 
 
 class Journal:

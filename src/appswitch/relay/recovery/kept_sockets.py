@@ -13,11 +13,11 @@ import socket
 from contextlib import suppress
 from socket import SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.channel import codec, messages
-from appswitch.channel.codec import Message
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.control.channel import codec, messages
+from appswitch.control.channel.codec import Message
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: All keys begin with this. The gateway stores other sockets under other keys.
 PREFIX = "udp/"

@@ -18,7 +18,7 @@ simplest of those conversations from the fast path.
 
 **A datagram to localhost** stays in the kernel if the program has a socket for it. Otherwise
 `linux/firewall/udp_diversion.py` moves it to the device, once `loopback.py` has seen a second program of the virtual
-IP. `receivers.py` finds the sockets, and `header/scoped_loopback.py` tells other hosts whose loopback is meant.
+IP. `receivers.py` finds the sockets, and `peer/header/scoped_loopback.py` tells other hosts whose loopback is meant.
 
 **A bound port** becomes a row by `bound_ports.py`. For a port that is not in the table yet, `unlisted_receivers.py`
 asks other hosts.

@@ -1,7 +1,7 @@
 """Finds the programs whose datagrams the relay routes, by id and by address."""
 
-from appswitch.header.scoped_loopback import SCOPE_SIZE, is_scoped, scope_of
 from appswitch.model.identity import vip_behind
+from appswitch.peer.header.scoped_loopback import SCOPE_SIZE, is_scoped, scope_of
 from appswitch.relay.packets.packets import FourTuple
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.conntrack import Key, Owner

@@ -6,12 +6,12 @@ A dropped conversation is routed again at its next datagram. Those that the list
 from contextlib import suppress
 from dataclasses import dataclass
 
-from appswitch.header.datagram import DATA
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import Party
 from appswitch.model.routing import granting
 from appswitch.model.routing.results import Deny
+from appswitch.peer.header.datagram import DATA
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.conntrack import FlowTable, UdpFlow

@@ -5,9 +5,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from appswitch.dns.forward import Stats
-from appswitch.header.datagram import DATA
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.results import ByGateway, Deny, GoOutside, Refuse
+from appswitch.peer.header.datagram import DATA
 from appswitch.relay.egress.gateways import DatagramGateways
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
 from appswitch.relay.other_hosts.remote_conversations import DENIAL_TTL, RemoteConversations

@@ -7,7 +7,6 @@ address that stands for a part of a virtual IP: one instance, or one host (`mode
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import is_loopback, loopback_like
 from appswitch.model.policy.party import Party
 from appswitch.model.routing.redirect import Redirect, ToHost, ToInstance
@@ -19,6 +18,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.table import redirects
 from appswitch.table.containers import name_visibility
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_DESTINATIONS = 1024
 

@@ -12,12 +12,12 @@ from collections.abc import Callable, Hashable
 from functools import partial
 from math import inf
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timers
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.other_hosts.remote_conversations import REMOTE_OWNER
 from appswitch.relay.other_hosts.socket_queries import SocketQueries
 from appswitch.relay.udp.conntrack import FlowTable, UdpFlow, capacity
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: How many conversations of this host are checked in one turn of the event loop.
 _CHECKS_PER_TURN = 256

@@ -8,7 +8,6 @@ from collections.abc import Hashable
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.policy.by_name import has_domains
 from appswitch.model.routing.results import Decision, GoOutside, Reach
@@ -18,6 +17,7 @@ from appswitch.relay.packets.packets import FourTuple
 from appswitch.relay.udp.conntrack import FlowParties, Hop, Owner
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The limit on remembered routes. Each takes about 2 KB.
 MAX_ROUTES = 1024

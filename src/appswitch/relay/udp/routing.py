@@ -4,7 +4,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from random import Random
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.containers import detours
 from appswitch.model.routing import balance
 from appswitch.model.routing.redirect import ToHost
@@ -28,6 +27,7 @@ from appswitch.relay.udp.unlisted_receivers import UnlistedReceivers
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.util.limits.bounded_dict import BoundedDict
 lazy from appswitch.relay.udp.faults import DatagramFaults
 
 _MAX_ROUND_ROBINS = 65536  # ports of services whose round-robin position is remembered

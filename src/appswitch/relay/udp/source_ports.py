@@ -19,7 +19,7 @@ from itertools import chain, count, islice
 from random import Random
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 EPHEMERAL_PORTS = range(32768, 61000)  # the default ip_local_port_range
 #: These serve if a receiver with the client's address has nearly all ephemeral ports itself.

@@ -13,7 +13,6 @@ from functools import cached_property
 from types import ModuleType
 
 from appswitch.dns.forward import Stats
-from appswitch.header.datagram import ANSWER, ASK, TELL, Datagram
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.model.cluster import refusal_lease
 from appswitch.model.cluster.gateway import RESOLVER
@@ -23,6 +22,7 @@ from appswitch.model.identity import Tags
 from appswitch.model.marks import CHECK
 from appswitch.model.service import UDP
 from appswitch.model.states import FAILING
+from appswitch.peer.header.datagram import ANSWER, ASK, TELL, Datagram
 from appswitch.relay.container_hooks import ContainerHooks, RelayContext
 from appswitch.relay.egress.conversations import EgressConversations
 from appswitch.relay.egress.gateways import DatagramGateways

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 
 from appswitch.dns.forward import Stats
-from appswitch.header.datagram import DATA, DENIED
 from appswitch.model.service import program_of
+from appswitch.peer.header.datagram import DATA, DENIED
 from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries
 from appswitch.relay.other_hosts.peer_relays import RemotePeer

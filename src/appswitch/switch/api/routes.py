@@ -34,7 +34,7 @@ from appswitch.model.telemetry.event import KINDS
 from appswitch.model.telemetry.flow import DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, matches
 from appswitch.switch.api import documents
 from appswitch.switch.api.web import HttpRefusal
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 #: Sends a request to the switch's control socket, and returns its result.
 Ask = Callable[[ControlRequest], Any]

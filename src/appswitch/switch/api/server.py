@@ -16,8 +16,8 @@ from functools import partial
 from http import HTTPStatus
 from typing import Any
 
-from appswitch.channel import codec, ping
 from appswitch.control import client
+from appswitch.control.channel import codec, ping
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest

@@ -6,12 +6,12 @@ It finds and closes sockets as `policy apply --cut` does.
 import socket
 
 from appswitch.launch import check_runner
+from appswitch.linux.sockets.tcp import is_connecting
 from appswitch.model.address import show, unpack
 from appswitch.model.faults import InjectedFault
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import TCP
 from appswitch.model.telemetry.flow import FAILED, Flow
-from appswitch.peer.tcp import is_connecting
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View
 from appswitch.table import redirects

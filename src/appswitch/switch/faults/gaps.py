@@ -9,7 +9,7 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.outside import hosts_file
 from appswitch.table.store import Table
-from appswitch.text.similar import similar_names
+from appswitch.util.text.similar import similar_names
 
 _MAX_LISTED = 5
 

@@ -20,10 +20,10 @@ from functools import cache, partial
 
 from appswitch.cluster.policy_heads import CutReport
 from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.tcp import has_unread_data
 from appswitch.model.address import pack, show
 from appswitch.model.identity import Identity, check_tags
 from appswitch.model.service import TCP
-from appswitch.peer.tcp import has_unread_data
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.policy.cut_peers import EXITED, ConnectionKey, PeerResolver
 from appswitch.switch.policy.cut_sockets import Address

@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Any
 
 from appswitch.cluster import member_list
+from appswitch.cluster.router import other_hosts
 from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, pack, show
 from appswitch.model.containers.container import grantee
@@ -25,7 +26,6 @@ from appswitch.model.policy import by_name
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.service import TCP, Service
-from appswitch.router import other_hosts
 from appswitch.switch.policy import inventory
 from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import PeerCandidate

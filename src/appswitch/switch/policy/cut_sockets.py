@@ -11,7 +11,7 @@ from appswitch.linux import libc
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import pidfd, procfs, program_processes
 from appswitch.linux.sockets import sock_diag, sockaddr
-from appswitch.peer.tcp import has_failed
+from appswitch.linux.sockets.tcp import has_failed
 from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.connections.ends import SocketRecord, read_ends

@@ -4,9 +4,9 @@ The store (store.py) decides when a signature is needed: whenever the service ta
 *proof* is that authority's signature of one version.
 """
 
+from appswitch.cluster.router import membership
 from appswitch.control.errors import SwitchError
 from appswitch.model.policy.versions import Version
-from appswitch.router import membership
 from appswitch.table.store import Table
 
 

@@ -7,7 +7,7 @@ from appswitch.cluster import policy_heads
 from appswitch.model.policy import restrictions
 from appswitch.switch import enforcement
 from appswitch.table.store import Table
-from appswitch.text.names import describe_each
+from appswitch.util.text.names import describe_each
 
 _MAX_HOSTS_LISTED = 3
 

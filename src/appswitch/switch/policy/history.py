@@ -12,10 +12,10 @@ from contextlib import suppress
 from types import MappingProxyType
 from typing import NamedTuple
 
-from appswitch import formats
 from appswitch.control.errors import SwitchError
 from appswitch.linux.storage import write_atomically
 from appswitch.model.policy.versions import MAX_ANCESTORS, Version, conflicts, id_of, is_behind, newest, overruled
+from appswitch.util import formats
 
 
 class History(NamedTuple):

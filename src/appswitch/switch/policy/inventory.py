@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
+from appswitch.cluster.router import other_hosts
 from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, pack
 from appswitch.model.containers.engine_namespace import EngineNamespace
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
-from appswitch.router import other_hosts
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import View
 from appswitch.table.cluster import gateways

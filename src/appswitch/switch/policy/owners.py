@@ -8,7 +8,6 @@ import os
 from collections.abc import Iterable
 from ipaddress import IPv4Network
 
-from appswitch import previous_release
 from appswitch.model import private_claims
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
@@ -20,6 +19,7 @@ from appswitch.switch.policy import users
 from appswitch.switch.program_request import ProgramRequest
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
+from appswitch.util import previous_release
 
 
 def refusal(table: Table, entry: ProgramEntry) -> Verdict | None:

@@ -4,7 +4,6 @@ import os
 from base64 import b64decode
 from typing import Any
 
-from appswitch import previous_release
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
 from appswitch.model.policy.versions import decompress, number_of
@@ -12,6 +11,7 @@ from appswitch.switch.policy import inventory, users
 from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import Store
 from appswitch.table.telemetry import dns_names
+from appswitch.util import previous_release
 
 Row = dict[str, Any]
 _MAX_NOTE_LENGTH = 200

@@ -4,9 +4,9 @@ import pwd
 from collections.abc import Iterable
 from contextlib import suppress
 
-from appswitch import previous_release
 from appswitch.table.policy import PRESENT, USERS
 from appswitch.table.store import Table
+from appswitch.util import previous_release
 
 _MAX_NAME_LENGTH = 256  # LOGIN_NAME_MAX
 

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 from typing import Any
 
+from appswitch.cluster.router import other_hosts
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ClusterQuery
-from appswitch.router import other_hosts
 from appswitch.switch.queries.view import View
 from appswitch.table.store import Table
 

@@ -29,7 +29,7 @@ from appswitch.table.telemetry import dns_names
 from appswitch.table.telemetry import events as event_file
 from appswitch.table.telemetry import flows as flow_files
 from appswitch.table.telemetry.history import Reading
-from appswitch.text.annotated import schema_of
+from appswitch.util.text.annotated import schema_of
 
 _PROTOCOLS = PROTOCOLS | {ICMP: "icmp"}
 #: The document that each row of a listing is.

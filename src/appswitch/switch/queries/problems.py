@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 
 from appswitch.cluster import member_list, policy_heads
+from appswitch.cluster.router.membership import NO_ADDRESS_PROBLEM
 from appswitch.linux.process import procfs, vitals
 from appswitch.model import states, switch_health
 from appswitch.model.address import unpack
@@ -16,7 +17,6 @@ from appswitch.model.secure import tunnel_health
 from appswitch.model.service import Service
 from appswitch.model.switch_health import HealthProblem
 from appswitch.model.unreachable_hosts import unreachable_hosts
-from appswitch.router.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch import published_ports
 from appswitch.switch.policy import health, owners
 from appswitch.switch.queries.rows import StatusRow
@@ -25,7 +25,7 @@ from appswitch.switch.registry import SIGNAL_TRACER
 from appswitch.table.containers import blocked_hosts
 from appswitch.table.store import Table
 from appswitch.table.telemetry.counters import INTERNAL_ERRORS
-from appswitch.text.names import describe_each
+from appswitch.util.text.names import describe_each
 
 _MAX_NAMES_LISTED = 3
 

@@ -11,7 +11,7 @@ from dataclasses import replace
 from functools import cache
 from typing import TypedDict
 
-from appswitch import __version__, previous_release
+from appswitch import __version__
 from appswitch.cluster import member_list
 from appswitch.cluster.ownership import RowCheck
 from appswitch.control.requests import Inspect, ListPrograms, ResolveTarget
@@ -46,6 +46,7 @@ from appswitch.table.cluster.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.table.store import Table
 from appswitch.table.telemetry import counters, gateway_gauges
 from appswitch.trap import core
+from appswitch.util import previous_release
 lazy from appswitch.switch.faults.requests import rows
 
 

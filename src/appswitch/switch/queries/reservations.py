@@ -3,12 +3,12 @@
 import math
 import time
 
-from appswitch import previous_release
 from appswitch.model.address import unpack
 from appswitch.model.holds import Hold
 from appswitch.model.secure.reservation import Reservation
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
+from appswitch.util import previous_release
 
 
 def reservations(_: View, table: Table) -> Row:

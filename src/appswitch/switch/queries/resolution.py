@@ -45,9 +45,9 @@ from appswitch.table.names import matches
 from appswitch.table.outside.dns_servers import DnsInterception
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
-from appswitch.text.similar import similar_names
 from appswitch.trap import options
 from appswitch.trap.addresses.machine_ports import MachinePorts
+from appswitch.util.text.similar import similar_names
 
 #: The reasons of refusals that `resolve` words differently from `flows`.
 _REASONS = {

@@ -10,13 +10,13 @@ from ipaddress import IPv4Network, ip_address
 
 from appswitch.cluster import keys, serf
 from appswitch.cluster.ring import Ring, name_of
+from appswitch.cluster.router.membership import FOUNDER, UNENCRYPTED_REMEDY, Membership, choose_addresses
 from appswitch.cluster.serf import SerfSettings
 from appswitch.cluster.token import Token, encode, new_label
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.network import addresses
 from appswitch.model.secure import tunnel
-from appswitch.router.membership import FOUNDER, UNENCRYPTED_REMEDY, Membership, choose_addresses
 from appswitch.switch import address_range
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, ClusterSpec
 lazy from appswitch.linux.network import wireguard

@@ -8,11 +8,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from appswitch import previous_release
+from appswitch.cluster.router.membership import Membership, SavedOption
 from appswitch.control.paths import RunDir
 from appswitch.model.cluster.gateway import GatewaySettings
-from appswitch.router.membership import Membership, SavedOption
 from appswitch.switch.settings.spec import SWITCH_SETTINGS, SwitchSpec
+from appswitch.util import previous_release
 
 #: These have no key of their own in the keeper's state. The gateway's settings are nested under "gateway", the log
 #: level is "level", and later supervisors inherit the control and metrics sockets themselves.

@@ -16,9 +16,9 @@ from appswitch.model.options import proxy
 from appswitch.model.routing.egress import check_outside_address
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
-from appswitch.text import duration, listen_address
-from appswitch.text.command_line import either
-from appswitch.text.number import span, whole
+from appswitch.util.text import duration, listen_address
+from appswitch.util.text.command_line import either
+from appswitch.util.text.number import span, whole
 
 _MAX_ID = 2**32 - 2
 _BOOLEANS = dict.fromkeys(("true", "yes", "on", "1"), "true") | dict.fromkeys(("false", "no", "off", "0"), "false")

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Self, overload
 
 from appswitch.cluster import serf as serf_cluster
+from appswitch.cluster.router.membership import DEFAULT_TIMINGS, GOSSIP_PORT
 from appswitch.control.errors import SwitchError
 from appswitch.model.cluster.failover import DEFAULT_GRACE
 from appswitch.model.cluster.gateway import DEFAULT_MAX_CONNECTIONS
@@ -14,11 +15,10 @@ from appswitch.model.options import dns_forward as dns_forwarding
 from appswitch.model.options import proxy
 from appswitch.model.secure import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.router.membership import DEFAULT_TIMINGS, GOSSIP_PORT
 from appswitch.switch.settings import parsers
 from appswitch.switch.user_limits import PER_USER
-from appswitch.text.command_line import Option
 from appswitch.trap.options import ALLOW, AUTO, EGRESS, TRANSPORTS
+from appswitch.util.text.command_line import Option
 
 
 class Setting[T](Option):

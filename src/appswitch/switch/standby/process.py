@@ -17,9 +17,9 @@ from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
-from appswitch.channel import codec, messages
-from appswitch.channel.codec import Message
 from appswitch.control import wire
+from appswitch.control.channel import codec, messages
+from appswitch.control.channel.codec import Message
 from appswitch.control.paths import RunDir
 from appswitch.linux.events import signalfd
 from appswitch.linux.isolation import control_groups, program_cgroup

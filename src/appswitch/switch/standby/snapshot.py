@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from pathlib import Path
 
-from appswitch import formats, release
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.linux.sockets.fd_passing import MAX_FDS, receive_with_fds, send_with_fds
@@ -29,6 +28,7 @@ from appswitch.trap.addresses import reserved_ports
 from appswitch.trap.answering import waiting_calls
 from appswitch.trap.events import NOBODY
 from appswitch.trap.recovery import handover, inheritance, touched_log
+from appswitch.util import formats, release
 
 #: Of the states (*marks*) that the service table has for a program, these are kept: health, drain and egress gateways.
 _KEPT_MARKS = CHECK, DRAIN, GATEWAY4, GATEWAY6

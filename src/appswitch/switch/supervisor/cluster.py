@@ -16,12 +16,14 @@ from functools import partial
 from ipaddress import IPv4Network
 from typing import Any
 
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
 from appswitch.cluster import keys
 from appswitch.cluster.key_usage import used_fraction
 from appswitch.cluster.ring import KeyRefused, Ring, parse
+from appswitch.cluster.router import membership
+from appswitch.cluster.router.membership import Membership
 from appswitch.control import wire
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust, ReleaseReservations
 from appswitch.linux.events.timers import Timer
@@ -29,8 +31,6 @@ from appswitch.model.cluster.failover import grace_seconds
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.marks import DRAIN, HOST
 from appswitch.model.serving import draining
-from appswitch.router import membership
-from appswitch.router.membership import Membership
 from appswitch.switch import address_range
 from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.settings.cluster import default_host_name, differing_flags, resolve_membership

@@ -11,13 +11,13 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 
+from appswitch.cluster.router import other_hosts
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux.events import nonblocking
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.process import closing, vitals
 from appswitch.model.identity import Refusal
-from appswitch.router import other_hosts
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import ProgramEntry
 

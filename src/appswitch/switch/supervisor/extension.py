@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import ClassVar
 
-from appswitch.channel.codec import Message
+from appswitch.control.channel.codec import Message
 from appswitch.model.cluster.node import LocalNode
 from appswitch.model.identity import Tags
 from appswitch.model.options.exposure import Exposure

@@ -3,11 +3,11 @@
 import logging
 from functools import partial
 
-from appswitch import __version__, previous_release, release
+from appswitch import __version__
+from appswitch.cluster.router import membership, other_hosts
 from appswitch.control import requests
 from appswitch.control.errors import SwitchError
 from appswitch.linux.syscalls import seccomp
-from appswitch.router import membership, other_hosts
 from appswitch.switch.queries import history, queries, reservations, traffic
 from appswitch.switch.queries.view import View
 from appswitch.switch.settings.effective import Settings, actual_socket
@@ -24,6 +24,7 @@ from appswitch.switch.supervisor.programs.launch_requests import LaunchRequests
 from appswitch.switch.supervisor.programs.programs import Programs
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.upgrade import Upgrader
+from appswitch.util import previous_release, release
 lazy from appswitch.switch.faults.requests import answer
 
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.linux import storage
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import vitals

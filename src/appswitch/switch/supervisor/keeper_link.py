@@ -17,19 +17,19 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from typing import Any
 
-from appswitch.channel import codec, messages
-from appswitch.channel.codec import Message
-from appswitch.installation import contents, pinning
+from appswitch.control.channel import codec, messages
+from appswitch.control.channel.codec import Message
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.libc import closing_fd
+from appswitch.linux.process.processes import Exit, fork_failure, kill
 from appswitch.model.switch_health import CRASH_LOOP_EXITS
 from appswitch.switch import keeper
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import EXITS_KEY, FdStore, ProcessLink, StoredItem, descriptors
 from appswitch.switch.loop import SupervisorLoop
-from appswitch.switch.processes import Exit, fork_failure, kill
 from appswitch.switch.supervisor.children.forks import Forks
 from appswitch.switch.supervisor.responses import Responses
+from appswitch.util.installation import contents, pinning
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -8,10 +8,10 @@ import logging
 import os
 from dataclasses import replace
 
+from appswitch.cluster.router import membership
+from appswitch.cluster.router.membership import Membership
 from appswitch.control.errors import SwitchError
 from appswitch.linux.events.timers import Timer
-from appswitch.router import membership
-from appswitch.router.membership import Membership
 
 log = logging.getLogger("appswitch.supervisor")
 

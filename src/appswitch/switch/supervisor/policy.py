@@ -11,14 +11,14 @@ from functools import partial
 from typing import Any
 
 from appswitch.cluster import policy_heads
+from appswitch.cluster.router.membership import sibling_path
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
 from appswitch.linux.events.timers import Timer
-from appswitch.router.membership import sibling_path
+from appswitch.linux.process.processes import Exit, kill, reap
 from appswitch.switch.policy import requests, users
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.switch.policy.store import Store
-from appswitch.switch.processes import Exit, kill, reap
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext

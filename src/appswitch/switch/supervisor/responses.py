@@ -3,7 +3,7 @@
 import time
 from collections.abc import Callable
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.model.switch_health import ProcessFacts
 
 

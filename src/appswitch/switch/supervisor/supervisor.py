@@ -16,12 +16,11 @@ from functools import partial
 from typing import NamedTuple
 
 from appswitch import __version__
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
-from appswitch.channel.shortage import ShortageRecovery
 from appswitch.control import validation, wire
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
+from appswitch.control.channel.shortage import ShortageRecovery
 from appswitch.control.errors import SwitchError
-from appswitch.installation import pinning
 from appswitch.linux.events import nonblocking
 from appswitch.linux.events.timers import Timer
 from appswitch.switch import enforcement, port_advice
@@ -62,6 +61,7 @@ from appswitch.switch.supervisor.workers.isolation import Isolation
 from appswitch.switch.supervisor.workers.watchdog import Watchdog
 from appswitch.switch.supervisor.workers.worker_pool import WorkerPool
 from appswitch.table import changes
+from appswitch.util.installation import pinning
 
 #: Seconds that a new switch waits for its features to serve the adopted programs.
 _EXTENSIONS_TIMEOUT = 10.0

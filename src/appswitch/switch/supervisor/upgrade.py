@@ -13,7 +13,7 @@ from functools import partial
 
 import lmdb
 
-from appswitch import __version__, formats, release
+from appswitch import __version__
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import UpgradeSwitch
@@ -22,7 +22,8 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.table.cluster.records import UPGRADING
 from appswitch.table.store import Table
-from appswitch.text.names import format_names
+from appswitch.util import formats, release
+from appswitch.util.text.names import format_names
 
 log = logging.getLogger("appswitch.supervisor")
 

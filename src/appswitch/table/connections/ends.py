@@ -15,12 +15,12 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.linux.storage import reserve
 from appswitch.table.connections.end_index import EndIndex
 from appswitch.table.connections.option_sets import OptionItems, OptionSets, read_sets
 from appswitch.table.connections.option_sets import Options as Options
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The kinds of ends: a Unix pair, or TCP, on this host; to the outside; to or from another host; from the outside.
 UNIX, TCP, EGRESS, REMOTE, INGRESS = 1, 2, 3, 4, 5

@@ -11,7 +11,6 @@ from typing import Any
 
 import lmdb
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.table.outside.grants import (
     EVICTED,
     GRANTS,
@@ -24,6 +23,7 @@ from appswitch.table.outside.grants import (
     stamp_position,
 )
 from appswitch.table.storage import translate_error
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The maximum number of grants of one program, and of one address of a program. Beyond either, the least recently used
 #: are forgotten (`grants_evicted`).

@@ -14,7 +14,6 @@ import struct
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.clock import now
 from appswitch.linux.storage import reserve
 from appswitch.model.routing.results import Reach
@@ -23,6 +22,7 @@ from appswitch.model.telemetry import flow as model
 from appswitch.model.telemetry.flow import ALLOWED, PASSED, VERDICTS, Flow
 from appswitch.table.telemetry import history
 from appswitch.table.telemetry.history import MAX_VALUE, VALUE_BITS, Layout, Reading
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 log = logging.getLogger("appswitch.flows")
 

@@ -9,13 +9,13 @@ from typing import NamedTuple
 from appswitch.dns import addresses, resolv_conf
 from appswitch.dns import message as dns
 from appswitch.dns.forward import Forwarder
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 from appswitch.model import domains
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_v4
 from appswitch.table.outside import hosts_file
 from appswitch.trap.events import NOBODY, Events
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 OnAddresses = Callable[[Sequence[bytes]], None]
 

@@ -8,7 +8,6 @@ import os
 from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import procfs
 from appswitch.linux.sockets import sock_diag, wrapped
 from appswitch.model.address import is_loopback, unpack
@@ -20,6 +19,7 @@ from appswitch.model.routing.host_loopback import MACHINE, NOBODY, SWITCH, Machi
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.table.own_ports import USED
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_CACHED_LISTENERS = 1024
 

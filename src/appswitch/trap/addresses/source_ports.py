@@ -8,9 +8,9 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from itertools import chain, filterfalse
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.sockopt import FIRST_EPHEMERAL_PORT, LAST_EPHEMERAL_PORT
 from appswitch.table.connections.ends import SocketRecords
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The source ports of one address, which are divided among the workers. If seven eighths of a worker's ports are taken,
 #: clients share ports, and servers see substitutes (`peer_ports`).

@@ -4,10 +4,10 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.table.store import Table
 from appswitch.trap.events import NOBODY, Events
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 log = logging.getLogger("appswitch.worker")
 

@@ -17,12 +17,12 @@ from functools import partial
 from socket import SOL_SOCKET
 from typing import Final
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.sockets.view import View
 from appswitch.linux.storage import reserve
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.events import Events
 from appswitch.trap.program import TrappedProgram
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The number of waiting calls that get a slot.
 _SLOTS = 1 << 16

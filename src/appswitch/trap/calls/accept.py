@@ -14,12 +14,12 @@ from socket import SOL_SOCKET
 
 from appswitch.linux.arch import NR
 from appswitch.linux.libc import closing_fd
+from appswitch.linux.sockets.tcp import END_AT_CLOSE
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import END_AT_CLOSE
 from appswitch.table.connections.ends import INGRESS, TCP, UNIX, Options, SocketRecord
 from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.addresses.link_local import encode_name

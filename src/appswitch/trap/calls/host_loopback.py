@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.launch import check_runner
+from appswitch.linux.sockets.tcp import has_failed
 from appswitch.model.apps import app_tags
 from appswitch.model.options import forwarder_tags
 from appswitch.model.options.health import COMMAND
@@ -16,7 +17,6 @@ from appswitch.model.routing import host_loopback
 from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
 from appswitch.model.routing.results import Deny, Direct, Refuse
 from appswitch.model.service import TCP
-from appswitch.peer.tcp import has_failed
 from appswitch.table.own_ports import BOUND, SERVED, USED
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports import detached_egress, egress

@@ -13,7 +13,7 @@ import errno
 import os
 from functools import partial
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.launch.io_uring_filter import REGISTERED_RING
 from appswitch.linux import libc
 from appswitch.linux.process import closing, epoll, rights

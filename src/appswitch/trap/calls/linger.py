@@ -22,10 +22,10 @@ from socket import SO_LINGER, SO_OOBINLINE, SOL_SOCKET
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import namespace_processes, procfs
 from appswitch.linux.sockets import sock_diag
+from appswitch.linux.sockets.tcp import RESET_AT_CLOSE
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import unix_reset
-from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.connections.ends import UNIX, SocketRecord
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.listeners import listener_options

@@ -17,11 +17,11 @@ from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKE
 
 from appswitch.linux.process import credentials, pidfd
 from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets.tcp import RESET_AT_CLOSE
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import Service, listener_path
-from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls import restricting_options, stopped_listeners
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address

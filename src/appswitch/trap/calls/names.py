@@ -10,12 +10,12 @@ import socket
 from socket import IPPROTO_TCP
 
 from appswitch.linux.sockets.sockopt import SO_PROTOCOL
+from appswitch.linux.sockets.tcp import is_connecting
 from appswitch.linux.sockets.view import release, view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_v4, pack
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Peers
-from appswitch.peer.tcp import is_connecting
 from appswitch.table.connections.ends import BOUND, TCP, UNIX, SocketRecord
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.inspection.namespaces import NestedNamespace, is_of_host

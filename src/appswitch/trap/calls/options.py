@@ -17,12 +17,12 @@ from typing import NamedTuple
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.sockets import sock_diag, sockopt
 from appswitch.linux.sockets.sockopt import SO_PRIORITY, SO_RCVTIMEO
+from appswitch.linux.sockets.tcp import state_of
 from appswitch.linux.sockets.view import release
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.serving.listener_option_table import BY_KEY
 from appswitch.model.states import UP
 from appswitch.peer import handoff
-from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import (
     HIDDEN_REUSE,
     HOST_NETWORK_KINDS,

@@ -9,8 +9,8 @@ import os
 from socket import AF_INET, SOL_SOCKET
 
 from appswitch.linux.sockets.sockopt import SO_ERROR, TCP_CLOSE, TCP_SYN_SENT
+from appswitch.linux.sockets.tcp import state_of
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import TCP, UNIX, SocketRecord
 from appswitch.trap.addresses import bound_ports
 from appswitch.trap.calls import restarts

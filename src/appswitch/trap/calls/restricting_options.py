@@ -14,6 +14,7 @@ from typing import NoReturn
 
 from appswitch.linux import libc
 from appswitch.linux.sockets.sockopt import SO_ATTACH_BPF, SO_ATTACH_FILTER, SO_PROTOCOL, TCP_LISTEN
+from appswitch.linux.sockets.tcp import state_of
 from appswitch.linux.sockets.view import View
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.routing.cluster_ip import Translate
@@ -21,7 +22,6 @@ from appswitch.model.routing.results import ByEngine, Decision, Deny, Direct
 from appswitch.model.serving import restricting_values, socket_filter
 from appswitch.model.serving.listener_option_table import BY_KEY, RESTRICTS, keys_with
 from appswitch.model.serving.restricting_values import HOP_LIMITS, restricts
-from appswitch.peer.tcp import state_of
 from appswitch.table.connections.ends import EGRESS, UNIX
 from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of

@@ -15,9 +15,9 @@ from appswitch.model.serving.awaited_service import AwaitedService
 from appswitch.model.states import UP
 from appswitch.table import names
 from appswitch.table.store import Table
-from appswitch.text.similar import similar_names
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
+from appswitch.util.text.similar import similar_names
 
 #: Seconds of waiting after which the user is told why.
 _NOTICE_DELAY = 5.0

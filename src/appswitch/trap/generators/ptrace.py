@@ -14,7 +14,7 @@ import time
 from collections import deque
 from collections.abc import Sequence
 
-from appswitch.channel import tracer_protocol as protocol
+from appswitch.control.channel import tracer_protocol as protocol
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.linux.process import procmem
 from appswitch.linux.sockets.fd_passing import send_with_fds

@@ -7,7 +7,7 @@ import logging
 import os
 import time
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.model.marks import CHECK, DRAIN, Mark
 from appswitch.model.options.health import COMMAND, REPORTED, Check, HealthState
 from appswitch.model.service import TCP

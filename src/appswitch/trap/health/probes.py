@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 from appswitch.launch.check_runner import MAX_MESSAGE_SIZE, REQUEST, RESULT
+from appswitch.linux.sockets import tcp
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import is_any, loopback_like
 from appswitch.model.options.health import (
@@ -30,7 +31,7 @@ from appswitch.model.options.health import (
     http_request,
 )
 from appswitch.model.service import TCP, Service
-from appswitch.peer import handoff, tcp
+from appswitch.peer import handoff
 from appswitch.table.connections.ends import INGRESS, UNIX
 from appswitch.trap import options
 from appswitch.trap.program import TrappedProgram

@@ -2,9 +2,9 @@
 
 Start reading at `arrivals`. Other hosts reach each listener at a *real port* of its own (`real_port`). The client's
 worker connects there, and sends a header with the client's identity. `peer/header_reader.py` reads that header,
-`header/connection.py` verifies it, and `arrivals` applies policy and puts the connection into the listener's queue.
-`full_listeners` notices when that queue is full, and the port then ignores new clients. `header_first` keeps the kernel
-from resetting those that already wait at the port.
+`peer/header/connection.py` verifies it, and `arrivals` applies policy and puts the connection into the listener's
+queue. `full_listeners` notices when that queue is full, and the port then ignores new clients. `header_first` keeps the
+kernel from resetting those that already wait at the port.
 
 When a listener closes in a reload, `lingering` keeps its real port open for hosts that lag behind, and `successors`
 passes their connections to the listeners that `model/routing/successors.py` picks.

@@ -28,13 +28,9 @@ from functools import partial
 from typing import Any
 from weakref import WeakSet
 
-from appswitch.header import proxy2
-from appswitch.header.connection import Header, pattern, verify
-from appswitch.header.keys import KeyRing
-from appswitch.header.refused import HeaderRefused, Truncated
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import handshake_hold
+from appswitch.linux.sockets.tcp import is_reset_and_empty, reset, socket_of
 from appswitch.model.address import pack, show
 from appswitch.model.apps import app_tags
 from appswitch.model.policy.party import Party
@@ -44,9 +40,12 @@ from appswitch.model.states import DOWN
 from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer import handoff, singleton_mark
 from appswitch.peer.handoff import ConnectionAddresses
+from appswitch.peer.header import proxy2
+from appswitch.peer.header.connection import Header, pattern, verify
+from appswitch.peer.header.keys import KeyRing
+from appswitch.peer.header.refused import HeaderRefused, Truncated
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
-from appswitch.peer.tcp import is_reset_and_empty, reset, socket_of
 from appswitch.table.connections.ends import INGRESS, REMOTE
 from appswitch.table.telemetry.outcomes import named
 from appswitch.trap import core, memory
@@ -55,6 +54,7 @@ from appswitch.trap.inbound import successors
 from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.sockets import Admitted, Listener
 from appswitch.trap.worker import Worker
+from appswitch.util.limits.bounded_dict import BoundedDict
 lazy from appswitch.trap.inbound import header_first
 
 log = logging.getLogger("appswitch.worker")

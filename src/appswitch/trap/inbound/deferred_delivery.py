@@ -2,8 +2,8 @@
 
 import os
 
+from appswitch.linux.sockets.tcp import socket_of
 from appswitch.peer import handoff
-from appswitch.peer.tcp import socket_of
 from appswitch.trap.answering import answers
 from appswitch.trap.inbound import successors
 from appswitch.trap.listeners.deferred import Deferred

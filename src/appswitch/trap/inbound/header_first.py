@@ -9,12 +9,12 @@ all of their segments. A classic filter could not tell them from the listener, s
 
 import socket
 
-from appswitch.header.proxy2 import SIGNATURE
 from appswitch.linux import libc
 from appswitch.linux.bpf import loader
 from appswitch.linux.bpf.assembler import R0, R1, R2, R3, R4, R6, R7, R10, Assembler
 from appswitch.linux.sockets.sockopt import SO_ATTACH_BPF, TCP_LISTEN
 from appswitch.linux.sockets.view import view
+from appswitch.peer.header.proxy2 import SIGNATURE
 
 # From linux/bpf.h: the program's type, a helper's number, and offsets in struct __sk_buff and struct bpf_sock.
 _SOCKET_FILTER = 1

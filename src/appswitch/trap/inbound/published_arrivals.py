@@ -25,6 +25,7 @@ from socket import SO_REUSEADDR, SOL_SOCKET
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import handshake_hold
 from appswitch.linux.sockets.sockopt import SO_ACCEPTCONN
+from appswitch.linux.sockets.tcp import is_reset_and_empty, reset, reset_on_close, socket_of
 from appswitch.linux.sockets.view import View, release, view
 from appswitch.model.address import pack
 from appswitch.model.options.exposure import (
@@ -37,7 +38,6 @@ from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.listening import BACKLOG
-from appswitch.peer.tcp import is_reset_and_empty, reset, reset_on_close, socket_of
 from appswitch.table.connections.ends import INGRESS
 from appswitch.trap.inbound.full_listeners import FullListeners
 from appswitch.trap.inbound.ingress_delivery import deliver

@@ -13,14 +13,14 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from appswitch.header.connection import EPOCH_SIZE
-from appswitch.header.window import Windows
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets.sockopt import NO_DEVICE, SO_BINDTOIFINDEX
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.options import forwarder_tags
 from appswitch.model.service import Service
+from appswitch.peer.header.connection import EPOCH_SIZE
+from appswitch.peer.header.window import Windows
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.listening import TUNNEL_OVERLAP, ConnectionWindows, PersistentWindows, enters_tunnel, listen
 from appswitch.table.store import Table

@@ -9,12 +9,12 @@ the client's tags are unknown, so the policy must be unable to tell the successo
 
 import _socket
 
+from appswitch.linux.sockets.tcp import reset
 from appswitch.model.address import is_loopback
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import successors
 from appswitch.model.service import TCP, Service
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import reset
 from appswitch.table.connections.ends import INGRESS
 from appswitch.table.telemetry.outcomes import named
 from appswitch.trap.inbound.ingress_delivery import deliver_to

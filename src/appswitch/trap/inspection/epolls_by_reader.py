@@ -11,12 +11,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import islice
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.bpf.epoll_reader.reader import EpollReader, Registration
 from appswitch.linux.process import epoll, pidfd
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.inspection.epolls import Epolls, Reading, release_items
 from appswitch.trap.slow_paths import SlowPaths
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_REMEMBERED = 4096
 #: A new epoll is first looked for at this many numbers that others had, and this far on each side of the socket's.

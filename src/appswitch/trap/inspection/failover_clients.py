@@ -12,10 +12,10 @@ For them, poll() reports an error for a moment, which they survive.
 import time
 from typing import Final
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux import features
 from appswitch.linux.process import image
 from appswitch.model.routing.client_kinds import survives_failover
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds after which a process is examined again, because it may have loaded a library.
 _RECHECK_INTERVAL = 5.0

@@ -8,10 +8,10 @@ import os
 from collections.abc import Callable
 from typing import Any
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import namespace_processes, pidfd, procfs, sleepers
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram, as_int
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 _MAX_NAMESPACES = 8
 #: The (pid, fd) of each socket by its inode, from the latest search of a namespace. It serves later searches too.

@@ -17,12 +17,12 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.sockets.tcp import idle_seconds, reset_on_close
 from appswitch.linux.sockets.view import view
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.backlog_waiters import BacklogWaiters
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import idle_seconds, reset_on_close
 from appswitch.table.connections.ends import TCP, UNIX
 from appswitch.table.store import Table
 from appswitch.trap import options

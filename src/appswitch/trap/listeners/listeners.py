@@ -24,9 +24,7 @@ from functools import cache, partial
 from itertools import islice
 from typing import Final
 
-from appswitch.channel import messages
-from appswitch.limits.bounded_dict import BoundedDict
-from appswitch.limits.log_limiter import LogLimiter
+from appswitch.control.channel import messages
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import sock_diag, wrapped
 from appswitch.linux.sockets.view import View, view
@@ -51,6 +49,8 @@ from appswitch.trap.listeners.user_counts import UserCounts
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.sockets import Listener, release_port
 from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.util.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.log_limiter import LogLimiter
 
 log = logging.getLogger("appswitch.worker")
 

@@ -24,9 +24,9 @@ from appswitch.linux import libc
 from appswitch.linux.isolation import namespace, other_namespace
 from appswitch.linux.process import pidfd
 from appswitch.linux.sockets.fd_passing import send_with_fds
+from appswitch.linux.sockets.tcp import reset_on_close
 from appswitch.linux.sockets.view import View, view
 from appswitch.peer import handoff
-from appswitch.peer.tcp import reset_on_close
 from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.addresses.reserved_ports import reserve_with
 from appswitch.trap.answering import answers

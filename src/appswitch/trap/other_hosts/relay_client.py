@@ -8,7 +8,6 @@ import socket
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.model.address import ANY
 from appswitch.model.cluster import relay_messages
 from appswitch.model.cluster.refusal_lease import ServicePort
@@ -25,6 +24,7 @@ from appswitch.model.cluster.relay_messages import (
 )
 from appswitch.model.service import Service
 from appswitch.trap.events import Events
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: The limit on a worker's unanswered questions. Beyond it, a call waits briefly, and the service table decides.
 _MAX_UNANSWERED = 1024

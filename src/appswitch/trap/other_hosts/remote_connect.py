@@ -18,10 +18,10 @@ from socket import AF_INET6
 from typing import Final
 
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.sockets import tcp
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
-from appswitch.peer import tcp
 from appswitch.peer.dialer import CONNECT_TIMEOUT, Dialer, State
 from appswitch.peer.hosts import Hosts
 from appswitch.table.telemetry.counters import Counters

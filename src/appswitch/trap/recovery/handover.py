@@ -16,10 +16,10 @@ from contextlib import suppress
 from typing import Any
 
 from appswitch.linux.sockets.fd_passing import receive_with_fds, send_with_fds
+from appswitch.linux.sockets.tcp import idle_seconds, reset, socket_of
 from appswitch.linux.sockets.view import view
 from appswitch.model.service import Service
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import idle_seconds, reset, socket_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import UNIX
 from appswitch.trap.calls import accept

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram

@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.arch import NR
 from appswitch.linux.syscalls.seccomp import Call
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds after an interruption during which more are expected. The period grows each time that it was too short.
 _FIRST_PERIOD = 10.0

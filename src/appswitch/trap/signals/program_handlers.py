@@ -7,7 +7,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.arch import NR
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
@@ -16,6 +15,7 @@ from appswitch.trap.program import TrappedProgram, caller_key
 from appswitch.trap.signals import held_threads, process_handlers
 from appswitch.trap.signals.process_handlers import Handlers, InspectedProcess
 from appswitch.trap.worker import Worker
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 log = logging.getLogger("appswitch.worker")
 

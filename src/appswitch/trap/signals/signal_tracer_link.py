@@ -6,18 +6,18 @@ import socket
 import time
 from functools import partial
 
-from appswitch.channel import signal_tracer_protocol as protocol
-from appswitch.channel.signal_tracer_protocol import TracerPacket
+from appswitch.control.channel import signal_tracer_protocol as protocol
+from appswitch.control.channel.signal_tracer_protocol import TracerPacket
 from appswitch.linux import libc
 from appswitch.linux.arch import NR
 from appswitch.linux.events import continue_timer
 from appswitch.linux.process import pidfd, procfs
 from appswitch.linux.sockets.sockopt import TCP_CLOSE, TCP_SYN_SENT
+from appswitch.linux.sockets.tcp import state_of
 from appswitch.linux.sockets.view import View, view
 from appswitch.linux.syscalls import ptrace
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.peer import handoff
-from appswitch.peer.tcp import state_of
 from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.options import KERNEL

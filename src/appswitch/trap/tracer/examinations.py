@@ -14,8 +14,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import NamedTuple
 
-from appswitch.channel import signal_tracer_protocol as protocol
-from appswitch.channel.signal_tracer_protocol import TracerPacket
+from appswitch.control.channel import signal_tracer_protocol as protocol
+from appswitch.control.channel.signal_tracer_protocol import TracerPacket
 from appswitch.linux.events.timers import Timers
 from appswitch.linux.process import procfs
 from appswitch.linux.process.program_processes import status_numbers

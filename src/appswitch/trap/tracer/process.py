@@ -14,7 +14,7 @@ from collections import deque
 from contextlib import suppress
 from functools import partial
 
-from appswitch.channel import tracer_protocol as protocol
+from appswitch.control.channel import tracer_protocol as protocol
 from appswitch.launch.ptrace_filter import SIGNAL_DATA
 from appswitch.linux import arch, libc
 from appswitch.linux.events import signalfd

@@ -29,11 +29,11 @@ from socket import (
 
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
 from appswitch.linux.isolation import other_namespace
-from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets import sockaddr, tcp
 from appswitch.linux.sockets.sockopt import IP_MINTTL, LOOPBACK_INDEX, SO_BINDTOIFINDEX, SO_BUF_LOCK
 from appswitch.linux.sockets.view import View
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack
-from appswitch.peer import handoff, tcp
+from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.addresses import port_range
 from appswitch.trap.addresses.link_local import interface_of

@@ -29,14 +29,14 @@ from contextlib import ExitStack, closing, suppress
 from enum import Enum, auto
 from functools import partial
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.linux.arch import NR
 from appswitch.linux.events import clock
 from appswitch.linux.events.timers import Timer
-from appswitch.linux.sockets import placeholder
+from appswitch.linux.sockets import placeholder, tcp
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.routing.resolve import source_address, vip_and_destination
-from appswitch.peer import handoff, tcp
+from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of

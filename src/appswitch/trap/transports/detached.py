@@ -9,12 +9,12 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 
 from appswitch.linux.process import credentials
+from appswitch.linux.sockets import tcp
 from appswitch.model.address import ANY
 from appswitch.model.routing.cluster_ip import Choice
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import Flow
-from appswitch.peer import tcp
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.program import Failure, TrappedProgram

@@ -9,9 +9,9 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
+from appswitch.linux.sockets import tcp
 from appswitch.model.address import is_v4
 from appswitch.model.telemetry.flow import Flow
-from appswitch.peer import tcp
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.program import Failure

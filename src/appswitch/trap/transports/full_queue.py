@@ -21,12 +21,12 @@ from functools import partial
 from socket import SOL_SOCKET
 
 from appswitch.linux.sockets.sockopt import TCP_ESTABLISHED
+from appswitch.linux.sockets.tcp import reset_on_close, state_of
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import reset_on_close, state_of
 from appswitch.table.connections.ends import TCP, UNIX, SocketRecord
 from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of

@@ -1,4 +1,4 @@
-"""Connects to an outside address through an egress gateway (`header.egress`).
+"""Connects to an outside address through an egress gateway (`peer.header.egress`).
 
 A socket that is connected to the gateway is writable, and would report success too early. So the connect runs in the
 `background` until the gateway has reported the outcome of its own connect().
@@ -12,16 +12,16 @@ import socket
 from contextlib import suppress
 from dataclasses import replace
 
-from appswitch.header import egress
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.sockets import tcp
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import ByGateway
 from appswitch.model.service import TCP
 from appswitch.model.telemetry.flow import Flow
-from appswitch.peer import tcp
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import Declined, GatewayDialer
+from appswitch.peer.header import egress
 from appswitch.trap.other_hosts.remote_connect import host_family
 from appswitch.trap.transports.detached import DetachedConnect
 

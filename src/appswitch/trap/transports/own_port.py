@@ -11,9 +11,8 @@ import struct
 from contextlib import ExitStack, suppress
 from socket import IPPROTO_TCP, SO_SNDTIMEO, SOL_SOCKET, TCP_DEFER_ACCEPT
 
-from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets import sockaddr, tcp
 from appswitch.linux.sockets.view import View, view
-from appswitch.peer import tcp
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.trap.program import Failure
 from appswitch.trap.sockets import temporary_option

@@ -8,9 +8,9 @@ import _socket
 from dataclasses import dataclass
 from itertools import islice
 
-from appswitch.header.http_connect import ResponseReader
 from appswitch.linux.events.timers import Timers
-from appswitch.peer import tcp
+from appswitch.linux.sockets import tcp
+from appswitch.peer.header.http_connect import ResponseReader
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.detached import DetachedConnect
 

@@ -13,17 +13,17 @@ import socket
 from collections.abc import Sequence
 from functools import cache
 
-from appswitch.header import http_connect
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.sockets import tcp
 from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like, unpack
 from appswitch.model.options import proxy_warnings
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.host_loopback import SWITCH
 from appswitch.model.routing.results import ByProxy, Deny, Direct, Refuse
 from appswitch.model.telemetry.flow import FAILED, REFUSED, Flow
-from appswitch.peer import tcp
 from appswitch.peer.dialer import CONNECT_TIMEOUT
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
+from appswitch.peer.header import http_connect
 from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.addresses.host_resolver import HostResolver
 from appswitch.trap.transports import detached_egress

@@ -26,6 +26,7 @@ from appswitch.linux.arch import NR
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.isolation import namespace
 from appswitch.linux.process import procfs
+from appswitch.linux.sockets.tcp import data_segments_sent, has_failed, is_connecting
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_loopback
@@ -36,7 +37,6 @@ from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.peer.hosts import Peer
-from appswitch.peer.tcp import data_segments_sent, has_failed, is_connecting
 from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.decisions import EgressPlan

@@ -11,9 +11,9 @@ import os
 import socket
 from collections.abc import Callable
 
+from appswitch.linux.sockets.tcp import loopback_pair
 from appswitch.model.service import Service
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import loopback_pair
 from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.addresses.bound_ports import allow_rebinding
 from appswitch.trap.listeners.listener_options import read_window

@@ -19,9 +19,9 @@ from collections.abc import Callable
 from socket import IPPROTO_TCP, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux.sockets.sockopt import SO_RCVLOWAT, SO_TIMESTAMPS, SO_ZEROCOPY, TCP_INQ, TCP_ULP
+from appswitch.linux.sockets.tcp import RESET_AT_CLOSE
 from appswitch.peer import handoff
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.connections.ends import UNIX, Options, SocketRecord
 from appswitch.trap import options
 from appswitch.trap.program import cookie_of

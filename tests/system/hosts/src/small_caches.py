@@ -5,7 +5,7 @@ At their real sizes, those with an entry for each program take up to 10,000 prog
 
 import functools
 
-from appswitch.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 ENTRIES = 128
 real_lru_cache, real_init = functools.lru_cache, BoundedDict.__init__

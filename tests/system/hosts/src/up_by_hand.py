@@ -9,10 +9,10 @@ import select
 import socket
 import sys
 
-from appswitch.channel import messages
 from appswitch.cli.main import main
-from appswitch.header import window
+from appswitch.control.channel import messages
 from appswitch.model.cluster.node import LocalNode
+from appswitch.peer.header import window
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.supervisor import Supervisor
 

@@ -18,7 +18,7 @@ from appswitch.app.user_terminal import WITHOUT_TERMINAL, MessagePrinter, UserTe
 from appswitch.cli.commands.app import plain_urls, stop
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.model.apps.url_names import localhost_url
-from appswitch.text import diagnostics
+from appswitch.util.text import diagnostics
 
 #: Seconds. The list of URLs follows a pause in the output, so that it comes after the servers' own greetings.
 _PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0

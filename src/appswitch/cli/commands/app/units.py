@@ -38,7 +38,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import storage
 from appswitch.model.options.host_ports import show as show_ports
 from appswitch.model.options.program_spec import ProgramSpec
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 _MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
 #: The group, created by the packages, whose members may use root's switch.

@@ -28,7 +28,7 @@ from appswitch.cli.output.formatting import Row, report, terminal_width
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.features.forward.job import shown_command
 from appswitch.model.apps.url_names import localhost_url
-from appswitch.text.number import whole
+from appswitch.util.text.number import whole
 
 COLUMNS = ["part", "state", "pid", "ports", "focus", "links", "detail"]
 _LINES_PER_WRITE = 500

@@ -14,8 +14,8 @@ from appswitch.model.options import allow_list_suggestion as lists
 from appswitch.model.options.allow_list import is_network, split_ports
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.table.telemetry.denials import MAX_DENIALS
-from appswitch.text.diagnostics import one_line
-from appswitch.text.names import format_names
+from appswitch.util.text.diagnostics import one_line
+from appswitch.util.text.names import format_names
 
 
 class SuggestedList(NamedTuple):

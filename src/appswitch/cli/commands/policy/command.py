@@ -28,7 +28,7 @@ from appswitch.model.policy.document.suggest import suggest
 from appswitch.model.policy.rules import DENY
 from appswitch.model.policy.verdict import Policy
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, compress, is_behind
-from appswitch.text.diagnostics import one_line
+from appswitch.util.text.diagnostics import one_line
 lazy from appswitch.cli.commands.policy.allow_list import suggest_list
 lazy from appswitch.cli.commands.policy.observed import observe
 

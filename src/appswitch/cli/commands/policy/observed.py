@@ -25,7 +25,7 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
 from appswitch.model.telemetry.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, OUTBOUND, PASSED, REFUSED
 from appswitch.switch.policy.inventory import parties
-from appswitch.text.names import describe_each, format_hosts, group_names, merge_omissions
+from appswitch.util.text.names import describe_each, format_hosts, group_names, merge_omissions
 
 Ask = Callable[[requests.ControlRequest], Any]
 _MAX_QUERIES = 200

@@ -11,9 +11,9 @@ from typing import cast
 from weakref import WeakValueDictionary
 
 from appswitch.features.apps.browse import pages
-from appswitch.features.forward.dial import Dial
 from appswitch.features.forward.resolver import addresses_of
 from appswitch.linux.events.event_loop import EventLoop
+from appswitch.linux.sockets.dial import Dial
 
 #: The numbers of lookups that run at once: for one zone, for all local names, and for all others. Further ones wait.
 _MAX_ZONE_LOOKUPS, _MAX_LOCAL_LOOKUPS, _MAX_OTHER_LOOKUPS = 32, 64, 256

@@ -21,15 +21,15 @@ from appswitch.features.apps.browse.guard import GuardedConnection, PageGuard
 from appswitch.features.apps.browse.socks import SocksTarget
 from appswitch.features.apps.browse.upstream import UpstreamProxies, UpstreamProxy
 from appswitch.features.forward.resolver import addresses_of
-from appswitch.gateway.splice import Splices
-from appswitch.header import http_connect
 from appswitch.linux.events.async_loop import AsyncLoop
 from appswitch.linux.process import forked
+from appswitch.linux.process.processes import set_process_name
 from appswitch.linux.sockets import tcp_queues
 from appswitch.linux.sockets.fd_passing import receive_with_fds
+from appswitch.linux.sockets.splice import Splices
+from appswitch.linux.sockets.tcp import END_AT_CLOSE, socket_of
 from appswitch.model.apps import opening_http
-from appswitch.peer.tcp import END_AT_CLOSE, socket_of
-from appswitch.switch.processes import set_process_name
+from appswitch.peer.header import http_connect
 
 #: Seconds for each step of a client's handshake, and for the answer of a company's proxy.
 _TIMEOUT = 150.0

@@ -13,12 +13,11 @@ from appswitch.features.apps.browse import connections, pages, requests
 from appswitch.features.apps.browse.connections import Connector
 from appswitch.features.apps.browse.requests import Headers
 from appswitch.features.apps.browse.socks import SocksTarget
-from appswitch.gateway import splice
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timers
-from appswitch.linux.sockets import tcp_queues
+from appswitch.linux.sockets import splice, tcp_queues
+from appswitch.linux.sockets.tcp import END_AT_CLOSE, has_failed
 from appswitch.model.options.proxy import authority
-from appswitch.peer.tcp import END_AT_CLOSE, has_failed
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Beyond this number, the oldest outside host is forgotten, and is then judged by its current address.
 _MAX_OUTSIDE_HOSTS = 1 << 16

@@ -6,12 +6,12 @@ from typing import NamedTuple
 from urllib.parse import unquote
 
 from appswitch.features.apps.browse.socks import SocksTarget
-from appswitch.header import http_connect
 from appswitch.model import domains
 from appswitch.model.address import pack
 from appswitch.model.apps import opening_http
 from appswitch.model.options import no_proxy, proxy, proxy_variables
 from appswitch.model.options.proxy import ProxyServer
+from appswitch.peer.header import http_connect
 
 _ORIGIN_FORM = re.compile(rb"([A-Z-]+) (/[^ ]*) (HTTP/1\.[01])")
 _HOP_BY_HOP = (b"connection:", b"keep-alive:", b"proxy-")

@@ -2,9 +2,9 @@
 
 from functools import partial
 
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
 from appswitch.control import requests
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
 from appswitch.features.apps.supervisor import app_query, runner_request
 from appswitch.features.apps.supervisor.focus import Focus
 from appswitch.features.apps.supervisor.open_request import OpenRequests

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import InheritRank, ReportCheckouts, ReportPartPorts, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
@@ -21,7 +21,6 @@ from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.features.apps.supervisor.held_ports import HeldPorts
 from appswitch.features.apps.supervisor.idle_ports import IdlePorts
 from appswitch.features.apps.supervisor.program_ports import ProgramPorts
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
 from appswitch.model.apps import app_tags, folder_routing, page_routing
@@ -38,6 +37,7 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.workers.worker_barrier import WorkerBarrier
 from appswitch.table import changes
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 log = logging.getLogger("appswitch.supervisor")
 

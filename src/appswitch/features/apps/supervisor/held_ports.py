@@ -7,7 +7,7 @@ import logging
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.features.apps.supervisor.idle_ports import IdlePorts
 from appswitch.model.apps.focus import MAX_PORTS_PER_PROGRAM
 from appswitch.model.identity import Refusal

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.model.apps.opening import Opening
 from appswitch.model.identity import Refusal
 from appswitch.model.options.exposure import PublishedSocket

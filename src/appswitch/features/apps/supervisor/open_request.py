@@ -4,7 +4,7 @@ from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ClosePort, OpenPort
 from appswitch.features.apps.supervisor.focus import Focus

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cache, partial
 
-from appswitch import formats
+from appswitch.cluster.router import membership
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AssignSingletons, CheckPartClaims, GetPartHosts
 from appswitch.linux import storage
@@ -21,7 +21,6 @@ from appswitch.model.apps.app_tags import COMMAND_PART
 from appswitch.model.apps.singletons import ASSIGNMENTS_RECORD, PART_RECORD, Assignment, RunningPart
 from appswitch.model.identity import Refusal
 from appswitch.model.policy.party import Party
-from appswitch.router import membership
 from appswitch.switch import program_request
 from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
@@ -30,6 +29,7 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table import changes
 from appswitch.table.policy import USERS
 from appswitch.table.store import Table
+from appswitch.util import formats
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -4,7 +4,7 @@
 user reaches at a port.
 """
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.features.apps.supervisor.held_ports import HeldPorts
 from appswitch.model.apps import forwarding
 from appswitch.model.apps.focus import FocusState

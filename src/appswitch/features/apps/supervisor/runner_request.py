@@ -1,7 +1,7 @@
 """Connects a program in a sandbox to the runner of its own application, and to no other."""
 
-from appswitch.channel import runner_socket
 from appswitch.control import wire
+from appswitch.control.channel import runner_socket
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ConnectToRunner
 from appswitch.switch.registry import ProgramEntry

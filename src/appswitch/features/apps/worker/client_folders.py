@@ -13,12 +13,12 @@ import time
 from collections.abc import Callable, Generator, Hashable, Sequence
 from typing import NamedTuple
 
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
 from appswitch.model.apps import folder_routing
 from appswitch.model.apps.folder_routing import ClientFolder
 from appswitch.trap.events import NOBODY, Events
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds of searching after which the worker serves other events.
 _SLICE = 0.001

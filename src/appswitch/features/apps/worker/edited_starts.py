@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import closing, suppress
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.features.apps.worker.waiting_clients import unread
 from appswitch.trap.supervisor_link import SupervisorLink
 

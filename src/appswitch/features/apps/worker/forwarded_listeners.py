@@ -4,8 +4,8 @@ import time
 from functools import partial
 from itertools import count
 
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.answering.waiting_calls import WaitingCall
 from appswitch.trap.extension import ProgramFeature, WorkerExtension

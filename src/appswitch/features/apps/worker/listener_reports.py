@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from appswitch.channel import messages, notices
+from appswitch.control.channel import messages, notices
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.apps import app_tags
 from appswitch.trap.extension import ProgramFeature, WorkerExtension

@@ -33,9 +33,8 @@ from functools import partial
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL
 from typing import Any
 
-from appswitch import previous_release
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
 from appswitch.features.apps.worker import edited_starts, focus_mark
 from appswitch.features.apps.worker.client_folders import ClientFolders
 from appswitch.features.apps.worker.destinations import ClientDestination, Destinations, FolderRefusal
@@ -54,10 +53,9 @@ from appswitch.features.apps.worker.waiting_clients import (
     reading_limit,
     unread,
 )
-from appswitch.limits.bounded_dict import BoundedDict
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import end_hold, sock_diag, wrapped
+from appswitch.linux.sockets.tcp import has_unread_data, is_reset_and_empty, loopback_pair, reset_on_close, socket_of
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
 from appswitch.model.apps import opening, opening_http, opening_http2, opening_tls, url_names
@@ -69,7 +67,6 @@ from appswitch.model.options.exposure import PublishedSocket
 from appswitch.model.service import Service
 from appswitch.peer.client_users import ClientUsers
 from appswitch.peer.handoff import poll_now
-from appswitch.peer.tcp import has_unread_data, is_reset_and_empty, loopback_pair, reset_on_close, socket_of
 from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import ProgramFeature, WorkerExtension
 from appswitch.trap.inbound.ingress_delivery import deliver
@@ -77,6 +74,9 @@ from appswitch.trap.program import TrappedProgram
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
+from appswitch.util import previous_release
+from appswitch.util.limits.bounded_dict import BoundedDict
+from appswitch.util.limits.log_limiter import LogLimiter
 
 log = logging.getLogger("appswitch.worker")
 

@@ -3,8 +3,8 @@
 Any worker may accept such a request, so only the supervisor can see to it that a copy gets the notice once.
 """
 
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
 from appswitch.model.apps.focus import RankedCopy
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker

@@ -18,7 +18,7 @@ from functools import partial
 from socket import SO_LINGER, SOL_SOCKET
 from typing import Any, NamedTuple
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.url_connects import UrlConnects
 from appswitch.features.apps.worker.url_delivery import UrlDelivery, addresses_at
@@ -32,6 +32,7 @@ from appswitch.features.apps.worker.waiting_clients import (
     reading_limit,
     unread,
 )
+from appswitch.linux.sockets.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6
 from appswitch.model.apps import opening_http, opening_http2, opening_tls, url_names
@@ -40,7 +41,6 @@ from appswitch.model.apps.opening_http import BadRequest
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.results import Decision, Reach
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.peer.tcp import END_AT_CLOSE, loopback_pair, reset_on_close, socket_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.connections.ends import REMOTE, TCP
 from appswitch.trap.extension import ProgramFeature, WorkerExtension

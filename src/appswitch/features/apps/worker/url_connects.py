@@ -13,7 +13,6 @@ from typing import NamedTuple
 
 from appswitch.features.apps.worker.opened_targets import OpenedTargets
 from appswitch.features.apps.worker.waiting_clients import MAX_LEARNED
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.process import procfs
 from appswitch.model.apps.url_names import url_hosts_in
 from appswitch.model.routing import localhost_urls
@@ -22,6 +21,7 @@ from appswitch.model.routing.results import Decision, Reach
 from appswitch.table.outside import grants
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 
 class _Code(NamedTuple):

@@ -7,8 +7,8 @@ from contextlib import suppress
 from functools import partial
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
 
+from appswitch.linux.sockets.tcp import END_AT_CLOSE
 from appswitch.model.apps.opening_http import MAX_HEAD
-from appswitch.peer.tcp import END_AT_CLOSE
 from appswitch.trap.events import Events
 
 #: Seconds that a client may take to send its header, and to read an error.

@@ -18,7 +18,7 @@ from typing import NamedTuple
 from appswitch.features.containers.engines import settings
 from appswitch.features.containers.engines.settings import ENGINES, NAME, Settings, cri_runtimes
 from appswitch.model.identity import Refusal
-from appswitch.text import saved_text
+from appswitch.util.text import saved_text
 
 #: Seconds that containerd may take to print its settings.
 _DUMP_TIMEOUT = 60

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch import formats
 from appswitch.linux import storage
+from appswitch.util import formats
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -7,8 +7,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-from appswitch.text import saved_text
-from appswitch.text.toml_limits import check_limits
+from appswitch.util.text import saved_text
+from appswitch.util.text.toml_limits import check_limits
 
 _BEGIN, _END = "# begin: appswitch container install", "# end: appswitch container install"
 _MARKED_BLOCK = re.compile(f"{_BEGIN}\n.*?{_END}\n?", re.DOTALL)

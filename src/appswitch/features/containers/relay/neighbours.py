@@ -6,7 +6,6 @@ attachment is that container's address on one network.
 
 import time
 
-from appswitch.limits.log_limiter import LogLimiter
 from appswitch.model.address import LOOPBACK4, is_loopback
 from appswitch.model.containers import detours
 from appswitch.model.routing.results import ByEngine, Deny, Direct
@@ -16,6 +15,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.util.limits.log_limiter import LogLimiter
 
 
 class Neighbours:

@@ -20,7 +20,6 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from appswitch import formats, previous_release
 from appswitch.control import client, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -63,7 +62,8 @@ from appswitch.model.serving import draining
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
-from appswitch.text import duration
+from appswitch.util import formats, previous_release
+from appswitch.util.text import duration
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -17,8 +17,8 @@ from appswitch.model.options import health, proxy
 from appswitch.model.options.fields import Repeated
 from appswitch.model.options.program_spec import FIELDS, ProgramSpec
 from appswitch.model.policy import groups
-from appswitch.text import duration
-from appswitch.text.number import whole
+from appswitch.util.text import duration
+from appswitch.util.text.number import whole
 
 _PREFIX, _TAG = "appswitch.", "tag."
 #: The fields that a label of the same name sets. Tags have one label each, the engine sets the hostname and the files,

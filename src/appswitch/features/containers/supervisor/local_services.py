@@ -9,16 +9,16 @@ import os
 from contextlib import closing
 from pathlib import Path
 
-from appswitch import formats
+from appswitch.cluster.router.membership import sibling_path
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeLocalServices
 from appswitch.linux import storage
 from appswitch.model.identity import Refusal, check_name
-from appswitch.router.membership import sibling_path
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.programs import container_claims
 from appswitch.table.store import Table
+from appswitch.util import formats
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -15,11 +15,10 @@ from pathlib import Path
 
 from appswitch.linux import libc
 from appswitch.linux.isolation import other_namespace
-from appswitch.linux.process import pidfd, procfs, program_processes
+from appswitch.linux.process import pidfd, processes, procfs, program_processes
 from appswitch.linux.sockets import sockaddr
 from appswitch.linux.sockets.sockopt import SO_COOKIE
 from appswitch.linux.sockets.view import view
-from appswitch.switch import processes
 from appswitch.table.connections.ends import SocketRecord, read_ends_among
 
 #: The number of sockets that are examined. It limits how much a busy container's execs are delayed.

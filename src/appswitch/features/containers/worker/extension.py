@@ -1,6 +1,6 @@
 """Gives each container's program the network that its engine has made for it."""
 
-from appswitch.channel.messages import AttachProgram
+from appswitch.control.channel.messages import AttachProgram
 from appswitch.features.containers.worker.engine_network import EngineNetwork
 from appswitch.model.containers.container import NOBODY
 from appswitch.trap.extension import ProgramFeature, WorkerExtension

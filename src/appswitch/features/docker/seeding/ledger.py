@@ -9,9 +9,9 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from appswitch import formats
 from appswitch.features.docker.settings import DockerError, DockerSettings, Document
 from appswitch.linux import libc, storage
+from appswitch.util import formats
 
 
 class DataSource(NamedTuple):

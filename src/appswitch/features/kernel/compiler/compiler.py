@@ -15,7 +15,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
 
-from appswitch.channel import codec, messages, ping
+from appswitch.control.channel import codec, messages, ping
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.compiler.clients import RouteMaps
 from appswitch.features.kernel.compiler.directory import BackendDirectory

@@ -21,9 +21,9 @@ from appswitch.features.kernel.layout import U64, Gate, SocketState
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.isolation import program_cgroup
+from appswitch.linux.sockets import tcp
 from appswitch.model.address import ANY4
 from appswitch.model.cluster.node import LocalNode
-from appswitch.peer import tcp
 
 log = logging.getLogger("appswitch.compiler")
 

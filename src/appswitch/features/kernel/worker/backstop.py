@@ -12,8 +12,8 @@ import socket
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.hooks import Hooks
 from appswitch.linux.events.acceptor import Acceptor
+from appswitch.linux.sockets import tcp
 from appswitch.model.address import pack
-from appswitch.peer import tcp
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import INGRESS, REMOTE
 from appswitch.trap.inbound import real_port, successors

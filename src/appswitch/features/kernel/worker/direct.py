@@ -21,9 +21,9 @@ from appswitch.features.kernel.worker import gate_links, inbound
 from appswitch.features.kernel.worker.gate_links import GateLink
 from appswitch.linux.bpf import maps
 from appswitch.linux.libc import closing_fd
+from appswitch.linux.sockets import tcp
 from appswitch.model.service import Service
 from appswitch.model.telemetry import flow
-from appswitch.peer import tcp
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import KERNEL
 from appswitch.trap.options import may_dial_gates

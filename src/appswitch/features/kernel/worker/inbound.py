@@ -13,7 +13,7 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.hooks import Hooks
 from appswitch.features.kernel.worker.backstop import Backstop, pass_on
@@ -21,7 +21,7 @@ from appswitch.features.kernel.worker.gate_links import GateLink
 from appswitch.linux import libc
 from appswitch.linux.bpf.maps import BpfMap, map_id
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.peer import tcp
+from appswitch.linux.sockets import tcp
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.handoff import ConnectionAddresses
 from appswitch.table.connections.ends import INGRESS

@@ -18,9 +18,9 @@ from appswitch.features.kernel.worker.inbound import splice
 from appswitch.linux.events import clock
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.isolation import landlock
+from appswitch.linux.sockets import tcp
 from appswitch.model.service import Service
 from appswitch.model.telemetry.flow import FALLBACK
-from appswitch.peer import tcp
 from appswitch.table.connections.ends import REMOTE, SocketRecord
 from appswitch.trap.calls import dispatch
 from appswitch.trap.program import TrappedProgram, cookie_of

@@ -15,7 +15,7 @@ from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 from typing import Any
 
-from appswitch.channel.messages import AttachProgram
+from appswitch.control.channel.messages import AttachProgram
 from appswitch.features.kernel import layout, sockets
 from appswitch.features.kernel.hooks import Hooks, new_id
 from appswitch.features.kernel.layout import Gate
@@ -31,12 +31,11 @@ from appswitch.launch import io_uring_filter, landlock_filter
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.process import procfs
-from appswitch.linux.sockets import sockaddr
+from appswitch.linux.sockets import sockaddr, tcp
 from appswitch.linux.sockets.sockopt import IP_BIND_ADDRESS_NO_PORT, SO_PROTOCOL
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import ANY, ANY4, is_any
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service
-from appswitch.peer import tcp
 from appswitch.trap.addresses import own_addresses
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.answering import new_descriptors

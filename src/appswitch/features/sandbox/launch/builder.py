@@ -16,7 +16,7 @@ from appswitch.launch.execution import EXIT_FAILURE
 from appswitch.linux import libc
 from appswitch.linux.process import own_environment
 from appswitch.model.sandbox.request import SandboxError, SandboxRequest, values_of
-from appswitch.text import diagnostics
+from appswitch.util.text import diagnostics
 lazy from appswitch.launch import host_files
 
 

@@ -13,8 +13,8 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.linux.events import inotify, nonblocking
+from appswitch.linux.process.processes import Exit
 from appswitch.model.sandbox import layout
-from appswitch.switch.processes import Exit
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.programs import mount_namespaces

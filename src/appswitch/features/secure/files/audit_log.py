@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from appswitch.cluster.router.membership import sibling_path
 from appswitch.control.paths import is_same_file
-from appswitch.router.membership import sibling_path
 
 log = logging.getLogger("appswitch.audit")
 

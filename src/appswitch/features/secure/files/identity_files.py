@@ -8,10 +8,10 @@ replaces the first. After a failed join it stays, so that a retry needs no secon
 import os
 from contextlib import suppress
 
+from appswitch.cluster.router import membership
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import reservation_file, trust_file
 from appswitch.linux import storage
-from appswitch.router import membership
 
 _STAGED_SUFFIX = ".joining"
 

@@ -4,11 +4,11 @@ import json
 import os
 from typing import NamedTuple
 
-from appswitch import formats
+from appswitch.cluster.router.membership import sibling_path
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
 from appswitch.model.secure.reservation import Reservation
-from appswitch.router.membership import sibling_path
+from appswitch.util import formats
 
 
 class SavedReservations(NamedTuple):

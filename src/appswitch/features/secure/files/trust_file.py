@@ -12,11 +12,11 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
-from appswitch import formats
+from appswitch.cluster.router.membership import sibling_path
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
 from appswitch.model.secure import tunnel
-from appswitch.router.membership import sibling_path
+from appswitch.util import formats
 lazy from appswitch.linux.network import wireguard
 
 log = logging.getLogger("appswitch.supervisor")

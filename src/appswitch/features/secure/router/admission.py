@@ -12,7 +12,7 @@ from appswitch.features.secure.router.auditing import describe_host
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.trust import certificates, issued_tokens
 from appswitch.features.secure.trust.signing import Untrusted
-from appswitch.limits.log_limiter import LogLimiter
+from appswitch.util.limits.log_limiter import LogLimiter
 
 #: At most this many refusals in so many seconds also go to the switch's log, which strangers must not flood.
 _MAX_LOGGED = 20

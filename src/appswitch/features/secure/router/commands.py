@@ -16,6 +16,7 @@ from typing import Any
 
 from appswitch.cluster import token as token_text
 from appswitch.cluster.policy_heads import HEAD
+from appswitch.cluster.router.membership import Address
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
 from appswitch.control.validation import malformed
@@ -29,10 +30,9 @@ from appswitch.features.secure.trust.certificates import CertifiedHost
 from appswitch.features.secure.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.features.secure.trust.signing import Untrusted, fingerprint
 from appswitch.features.secure.trust.statements import HostRemoval
-from appswitch.router.membership import Address
 from appswitch.table import changes
-from appswitch.text.names import format_names
-from appswitch.text.similar import similar_names
+from appswitch.util.text.names import format_names
+from appswitch.util.text.similar import similar_names
 
 _MAX_OBSTACLES, _MAX_HOSTS_LISTED = 20, 200
 

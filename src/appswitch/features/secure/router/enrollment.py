@@ -10,7 +10,6 @@ import os
 import time
 from collections.abc import Container
 
-from appswitch import previous_release, release
 from appswitch.cluster import keys
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
@@ -23,6 +22,7 @@ from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.model.cluster import host_release
 from appswitch.switch.settings.parsers import host_name
+from appswitch.util import previous_release, release
 
 #: Seconds for the whole exchange with the admin.
 TIMEOUT = 6.0

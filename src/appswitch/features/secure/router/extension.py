@@ -12,8 +12,10 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from appswitch.channel import messages
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router import membership
+from appswitch.cluster.router.extension import ClusterSecurity, SecurityContext
+from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.router.network import TunnelNetwork
 from appswitch.features.secure.router.reenrollment import Reenrollment
@@ -23,8 +25,6 @@ from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.features.secure.trust import signing
 from appswitch.features.secure.trust.row_signatures import RowSignatures
 from appswitch.features.secure.trust.signing import Untrusted
-from appswitch.router import membership
-from appswitch.router.extension import ClusterSecurity, SecurityContext
 from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 
 

@@ -7,7 +7,7 @@ also has the certificate authority's key and the join tokens that it has issued.
 import os
 from copy import copy
 
-from appswitch import formats
+from appswitch.cluster.router.membership import Membership
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import identity_files, trust_file
 from appswitch.features.secure.files.trust_file import TrustState
@@ -17,7 +17,7 @@ from appswitch.features.secure.trust.issued_tokens import IssuedToken
 from appswitch.features.secure.trust.ledger import Ledger
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.features.secure.trust.succession import Succession
-from appswitch.router.membership import Membership
+from appswitch.util import formats
 
 
 class HostCredentials:

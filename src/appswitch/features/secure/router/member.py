@@ -16,6 +16,8 @@ from functools import partial
 from typing import Any
 
 from appswitch.cluster.policy_heads import HEAD
+from appswitch.cluster.router.extension import RouterInterface
+from appswitch.cluster.router.membership import MAX_SEEDS, Address
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.features.secure.files import audit_log, trust_file
@@ -33,8 +35,6 @@ from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.linux.network.wireguard import TunnelError, WireGuardDevice
 from appswitch.model.secure import tunnel
 from appswitch.model.secure.tunnel_health import DOWN
-from appswitch.router.extension import RouterInterface
-from appswitch.router.membership import MAX_SEEDS, Address
 from appswitch.table import changes
 from appswitch.table.store import Table
 

@@ -15,13 +15,13 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
+from appswitch.cluster.router.membership import Membership
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.trust.certificates import CertifiedHost
 from appswitch.linux.firewall import tunnel_rules
 from appswitch.linux.network import addresses, routes, wireguard
 from appswitch.linux.network.wireguard import TunnelError, WireGuardDevice, WireGuardPeer
 from appswitch.model.secure import path_mtu, tunnel
-from appswitch.router.membership import Membership
 from appswitch.table.cluster.records import Records
 from appswitch.table.compiled import GATES
 

@@ -4,13 +4,13 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import Any
 
+from appswitch.cluster.gossip.member import Member
+from appswitch.cluster.router.extension import ClusterNetwork
+from appswitch.cluster.router.membership import Address
 from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.router.trust import Trust
 from appswitch.features.secure.trust.ledger import ENCRYPTING
-from appswitch.gossip.member import Member
 from appswitch.model.secure import tunnel
-from appswitch.router.extension import ClusterNetwork
-from appswitch.router.membership import Address
 
 
 class TunnelNetwork(ClusterNetwork):

@@ -18,8 +18,8 @@ from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 
 from appswitch.cluster import keys
-from appswitch.gossip import stream_framing, wire
-from appswitch.gossip.seal import SealingKeys
+from appswitch.cluster.gossip import stream_framing, wire
+from appswitch.cluster.gossip.seal import SealingKeys
 from appswitch.linux.sockets.ports import bind_in
 from appswitch.linux.sockets.sockopt import IP_FREEBIND, IP_MTU_DISCOVER
 from appswitch.model.secure.tunnel import MIN_MTU

@@ -8,10 +8,10 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router.extension import RouterInterface
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.router.identity import HostCredentials
 from appswitch.features.secure.router.member import CHECK_INTERVAL, SecureMember
-from appswitch.router.extension import RouterInterface
 
 log = logging.getLogger("appswitch.router")
 

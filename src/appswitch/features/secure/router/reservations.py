@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from contextlib import closing, suppress
 from typing import Any
 
-from appswitch.channel import messages
 from appswitch.cluster.mirror import Mirror
+from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files import reservation_file
 from appswitch.features.secure.files.reservation_file import SavedReservations

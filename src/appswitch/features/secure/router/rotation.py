@@ -13,6 +13,7 @@ import asyncio
 from typing import Any
 
 from appswitch.cluster import policy_heads
+from appswitch.cluster.router.extension import RouterInterface
 from appswitch.control.errors import SwitchError
 from appswitch.features.secure.files.trust_file import CANNOT_SAVE
 from appswitch.features.secure.router.member import SecureMember
@@ -23,9 +24,8 @@ from appswitch.features.secure.trust.ledger import ENFORCED, MAX_NUMBER
 from appswitch.features.secure.trust.signing import Signer, fingerprint
 from appswitch.features.secure.trust.statements import RotationProposal
 from appswitch.model.policy.versions import is_behind
-from appswitch.router.extension import RouterInterface
 from appswitch.table.store import Table
-from appswitch.text.names import format_names
+from appswitch.util.text.names import format_names
 
 #: Seconds for a policy that another admin has just applied to be announced here.
 _POLICY_DELAY = 1.0

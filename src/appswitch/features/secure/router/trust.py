@@ -15,6 +15,8 @@ from typing import Any
 
 from appswitch.cluster import token as token_text
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.router.extension import RouterInterface
+from appswitch.cluster.router.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
 from appswitch.control import validation
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
@@ -31,8 +33,6 @@ from appswitch.features.secure.trust import ledger
 from appswitch.features.secure.trust.signing import Untrusted
 from appswitch.linux.network import wireguard
 from appswitch.model.secure import tunnel, tunnel_health
-from appswitch.router.extension import RouterInterface
-from appswitch.router.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
 from appswitch.table.cluster.trust import AUTHORITY, FAILURES, PROBLEMS
 from appswitch.table.store import Table
 

@@ -7,6 +7,7 @@ import asyncio
 import logging
 import time
 
+from appswitch.cluster.router.extension import RouterInterface
 from appswitch.features.secure.router import exchange, tls
 from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.trust import compaction, statements
@@ -15,8 +16,7 @@ from appswitch.features.secure.trust.certificates import CertifiedHost
 from appswitch.features.secure.trust.ledger import ENFORCED
 from appswitch.features.secure.trust.signing import Signer
 from appswitch.features.secure.trust.statements import HostRemoval
-from appswitch.router.extension import RouterInterface
-from appswitch.text.names import format_names
+from appswitch.util.text.names import format_names
 
 log = logging.getLogger("appswitch.router")
 

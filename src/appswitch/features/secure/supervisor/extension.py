@@ -1,9 +1,9 @@
 """Attaches secure clusters to the supervisor. Importing this loads neither cryptography nor asyncio."""
 
+from appswitch.cluster.router.extension import ClusterSecurity
 from appswitch.features.secure.files import audit_log, identity_files, trust_file
 from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.model.policy.versions import Version
-from appswitch.router.extension import ClusterSecurity
 from appswitch.switch.certificate_hooks import CertificateHooks
 from appswitch.switch.policy.extension import PolicySecurity
 from appswitch.table.store import Table

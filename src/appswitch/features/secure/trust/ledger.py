@@ -9,7 +9,6 @@ import ipaddress
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from appswitch import previous_release
 from appswitch.features.secure.trust.certificates import Authority, CertificateRequest, CertifiedHost
 from appswitch.features.secure.trust.signing import Signer, Untrusted
 from appswitch.features.secure.trust.statements import (
@@ -33,6 +32,7 @@ from appswitch.features.secure.trust.statements import certificate_statement as 
 from appswitch.features.secure.trust.statements import removal as removal
 from appswitch.features.secure.trust.statements import stage_statement as stage_statement
 from appswitch.model.secure import tunnel
+from appswitch.util import previous_release
 
 #: The stages of securing a cluster: hosts get certificates; traffic uses the tunnel; other traffic is rejected.
 ENROLLING, ENCRYPTING, ENFORCED = range(3)

@@ -15,7 +15,7 @@ from appswitch.features.secure.trust import statements
 from appswitch.features.secure.trust.certificates import Authority, CertificateRequest, issuer_id
 from appswitch.features.secure.trust.ledger import ENFORCED, Ledger
 from appswitch.features.secure.trust.signing import Signer, Untrusted
-from appswitch.text.names import format_names
+from appswitch.util.text.names import format_names
 
 #: How many successions a host retains, to inform the hosts that have missed them.
 MAX_SUCCESSIONS = 4

@@ -12,7 +12,7 @@ from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.rules import DENY, Selector, glob_match, is_pattern
-from appswitch.text.similar import similar_names
+from appswitch.util.text.similar import similar_names
 
 
 class DeniedClaim(NamedTuple):

@@ -5,7 +5,7 @@ from bisect import bisect_right
 from collections import Counter
 lazy import tomllib
 
-from appswitch.text.toml_limits import STRING
+from appswitch.util.text.toml_limits import STRING
 
 KeyPath = tuple[str | int, ...]
 

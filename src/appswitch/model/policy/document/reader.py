@@ -8,7 +8,6 @@ from typing import Any, NamedTuple
 lazy import difflib
 lazy import tomllib
 
-from appswitch import previous_release
 from appswitch.model import domains
 from appswitch.model.apps import app_tags
 from appswitch.model.policy.document import values
@@ -21,8 +20,9 @@ from appswitch.model.policy.rules import ALLOW, AUDIT, DENY, Rule, Selector, is_
 from appswitch.model.policy.verdict import Policy
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import DEFAULT_RANGE
-from appswitch.text import toml_errors, toml_version
-from appswitch.text.toml_limits import TooComplex, check_limits
+from appswitch.util import previous_release
+from appswitch.util.text import toml_errors, toml_version
+from appswitch.util.text.toml_limits import TooComplex, check_limits
 
 #: The maximum size of a policy in bytes, and its maximum number of rules.
 MAX_POLICY_SIZE, MAX_RULES = 4 << 20, 20_000

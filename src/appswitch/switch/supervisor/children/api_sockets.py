@@ -9,15 +9,15 @@ import stat
 from contextlib import suppress
 from functools import partial
 
-from appswitch.channel import codec, messages
+from appswitch.control.channel import codec, messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ServeMetrics
 from appswitch.control.validation import malformed
-from appswitch.switch.processes import Exit, fork_failure
+from appswitch.linux.process.processes import Exit, fork_failure
 from appswitch.switch.supervisor import control
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.responses import Responses
-from appswitch.text import listen_address
+from appswitch.util.text import listen_address
 lazy from appswitch.switch.api import server
 
 log = logging.getLogger("appswitch.supervisor")

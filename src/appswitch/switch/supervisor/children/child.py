@@ -16,8 +16,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NoReturn
 
-from appswitch.channel import codec
-from appswitch.channel.codec import Message
+from appswitch.control.channel import codec
+from appswitch.control.channel.codec import Message
 from appswitch.linux.sockets.fd_passing import skip
 from appswitch.linux.storage import reserve
 from appswitch.switch.backoff import Throttle

@@ -1,6 +1,6 @@
 """Holds the sockets that the relay or the gateway process stores for its replacement."""
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext

@@ -14,12 +14,12 @@ import time
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from appswitch.channel.codec import Message
+from appswitch.control.channel.codec import Message
 from appswitch.linux.events.timers import Timer
+from appswitch.linux.process.processes import Exit, fork_failure, kill
 from appswitch.switch.backoff import FORK_RETRY
 from appswitch.switch.fd_store import CHILDREN_KEY, with_prefix
 from appswitch.switch.loop import SupervisorLoop
-from appswitch.switch.processes import Exit, fork_failure, kill
 from appswitch.switch.supervisor.children.child import Child, PidRing, receive, receive_remaining
 from appswitch.switch.supervisor.children.forks import Forks
 from appswitch.switch.supervisor.keeper_link import KeeperLink

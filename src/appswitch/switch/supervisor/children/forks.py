@@ -10,7 +10,7 @@ import signal
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
-from appswitch.switch import processes
+from appswitch.linux.process import processes
 from appswitch.switch.loop import SupervisorLoop
 
 OnExit = Callable[[processes.Exit], object]

@@ -12,9 +12,9 @@ import socket
 from functools import partial
 from typing import NamedTuple
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
+from appswitch.linux.process.processes import kill
 from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, with_prefix
-from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.children.child_sockets import ChildSockets
 from appswitch.switch.supervisor.context import SupervisorContext

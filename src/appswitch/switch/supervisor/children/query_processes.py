@@ -15,8 +15,8 @@ from functools import partial
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
+from appswitch.linux.process.processes import Exit
 from appswitch.model.identity import Refusal
-from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.children.forks import Forks
 from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlClient, ControlServer

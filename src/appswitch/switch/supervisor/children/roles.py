@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import NoReturn
 
+from appswitch.cluster.router.extension import ClusterSecurity
 from appswitch.linux.bpf.epoll_reader import loading
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.container_hooks import ContainerHooks
 from appswitch.relay.relay import Relay
-from appswitch.router.extension import ClusterSecurity
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.user_limits import LISTENERS_PER_PROGRAM
@@ -101,7 +101,7 @@ class Roles:
 
     def _run_router(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)  # cached bytecode must be readable by every user
-        from appswitch.router import router  # not lazy, because it must load under that umask
+        from appswitch.cluster.router import router  # not lazy, because it must load under that umask
 
         security_class = self._load_cluster_security()
         os.umask(0o077)

@@ -23,7 +23,7 @@ from contextlib import closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.linux.events.timers import Timer
 from appswitch.model.marks import DRAIN
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service, instance_number, listener_path

@@ -10,7 +10,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeAllowLists, GetAllowLists, SetOutsideAccess
 from appswitch.model.identity import Refusal

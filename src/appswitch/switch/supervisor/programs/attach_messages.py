@@ -1,6 +1,6 @@
 """Builds the messages that pass a program's descriptors to the relay (UDP and DNS) and a worker (trapped calls)."""
 
-from appswitch.channel.messages import AttachDevice, AttachProgram
+from appswitch.control.channel.messages import AttachDevice, AttachProgram
 from appswitch.model.address import unpack
 from appswitch.switch.registry import SIGNAL_TRACER, ProgramEntry
 

@@ -6,7 +6,7 @@ Those are the program's worker (TCP) and the relay (UDP and DNS). Each message h
 from collections.abc import Callable, Iterable
 from itertools import count
 
-from appswitch.channel.codec import Message
+from appswitch.control.channel.codec import Message
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext

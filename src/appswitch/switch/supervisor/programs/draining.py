@@ -16,11 +16,11 @@ from appswitch.control.requests import Drain
 from appswitch.control.validation import malformed
 from appswitch.linux.isolation import namespace, program_cgroup
 from appswitch.linux.process import vitals
+from appswitch.linux.process.processes import Exit
 from appswitch.model.marks import DRAIN, HOST, most_severe
 from appswitch.model.serving import draining
 from appswitch.model.serving.draining import DrainRequest
 from appswitch.switch import short_names
-from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext

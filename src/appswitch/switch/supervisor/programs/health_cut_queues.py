@@ -16,11 +16,11 @@ from contextlib import suppress
 from functools import cache
 from typing import NoReturn
 
-from appswitch.linux.sockets import sock_diag, tcp_reset
+from appswitch.linux.sockets import sock_diag, tcp, tcp_reset
 from appswitch.linux.sockets.view import View
 from appswitch.model.address import is_loopback, unpack
 from appswitch.model.service import KERNEL_LISTENER, Service
-from appswitch.peer import handoff, tcp
+from appswitch.peer import handoff
 from appswitch.peer.backlog_waiters import RETRY_INTERVAL
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.policy.cut_sockets import Address

@@ -11,7 +11,6 @@ from contextlib import closing, contextmanager
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GiveUpNames, ReleaseHolds
-from appswitch.limits.bounded_dict import BoundedDict
 from appswitch.linux.events.timers import Timer
 from appswitch.model.apps import app_tags
 from appswitch.model.holds import Hold, is_target
@@ -23,6 +22,7 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table import changes
 from appswitch.table.holds import STOPPED
 from appswitch.table.store import Table
+from appswitch.util.limits.bounded_dict import BoundedDict
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -18,7 +18,7 @@ from appswitch.control.paths import RunDir
 from appswitch.launch import host_files
 from appswitch.linux.events import inotify
 from appswitch.linux.events.file_watch import lookup_steps
-from appswitch.switch.processes import Exit
+from appswitch.linux.process.processes import Exit
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.programs import host_files_renewal, mount_namespaces

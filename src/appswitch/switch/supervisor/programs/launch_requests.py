@@ -23,10 +23,10 @@ from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.programs.programs import Programs
-from appswitch.text import diagnostics
-from appswitch.text.argument_parser import OptionParser
-from appswitch.text.command_line import RUN_DIR, UsageError, Values
 from appswitch.trap.options import KERNEL, PTRACE
+from appswitch.util.text import diagnostics
+from appswitch.util.text.argument_parser import OptionParser
+from appswitch.util.text.command_line import RUN_DIR, UsageError, Values
 
 #: Any other option is left to Python.
 _PARSER = OptionParser((*run_arguments.OPTIONS, *sandbox_request.OPTIONS, RUN_DIR))

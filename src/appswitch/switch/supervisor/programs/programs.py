@@ -14,10 +14,10 @@ from functools import partial
 
 import lmdb
 
-from appswitch import previous_release
-from appswitch.channel import messages
-from appswitch.channel.codec import Message
 from appswitch.cluster import policy_heads
+from appswitch.cluster.router.membership import machine_digest
+from appswitch.control.channel import messages
+from appswitch.control.channel.codec import Message
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, GiveUpNames, RegisterProgram
 from appswitch.linux.events.timers import Timer
@@ -32,7 +32,6 @@ from appswitch.model.options.exposure import Exposure
 from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
-from appswitch.router.membership import machine_digest
 from appswitch.switch import enforcement, instance_addresses, published_ports
 from appswitch.switch.features import Features
 from appswitch.switch.outside_claims import OutsideClaims
@@ -77,6 +76,7 @@ from appswitch.trap.events import NOBODY
 from appswitch.trap.extension import ProgramFeature
 from appswitch.trap.generators import call_records
 from appswitch.trap.options import ALWAYS, KERNEL, PTRACE, SECCOMP, ProgramOptions
+from appswitch.util import previous_release
 
 log = logging.getLogger("appswitch.supervisor")
 

@@ -8,7 +8,7 @@ from appswitch.switch import short_names
 from appswitch.switch.registry import ProgramEntry, Registry
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.store import Table
-from appswitch.text.similar import similar_names
+from appswitch.util.text.similar import similar_names
 
 
 def matching(table: Table, running: Sequence[ProgramEntry], target: str) -> list[ProgramEntry]:

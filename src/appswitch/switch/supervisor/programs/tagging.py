@@ -9,8 +9,8 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import partial
 
-from appswitch.channel import messages
 from appswitch.control import wire
+from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ChangeTags
 from appswitch.model.apps import app_tags

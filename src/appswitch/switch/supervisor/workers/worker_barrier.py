@@ -4,7 +4,7 @@ from collections.abc import Callable
 from functools import partial
 from itertools import count
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
 

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from functools import partial
 
-from appswitch.channel import messages
+from appswitch.control.channel import messages
 from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.supervisor.children.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext

@@ -11,12 +11,12 @@ import socket
 import sys
 
 from appswitch.cluster import keys
-from appswitch.header import connection, egress
-from appswitch.header.keys import KeyRing
+from appswitch.cluster.router import membership
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.service import TCP
-from appswitch.router import membership
+from appswitch.peer.header import connection, egress
+from appswitch.peer.header.keys import KeyRing
 from appswitch.table.cluster import gateways
 from appswitch.table.store import Table
 
