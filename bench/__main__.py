@@ -34,7 +34,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    """Return this benchmark's section of docs/results/benchmarks.md, by file name."""
+    """Return this benchmark's section of docs/results/performance.md, by file name."""
     return {"benchmarks.md": host.markdown(run)}
 
 

@@ -33,7 +33,7 @@ _SUMMARIES = {
         "--forward opens": "[publishing](../guides/publishing.md)",
         "--egress-allow git": "[allow lists](../guides/allow-lists.md)",
         "--sandbox makes": "[sandboxes](../guides/sandbox.md)",
-        "--profile codex": "[profiles](sandbox.md#profiles)",
+        "--profile codex": "[profiles](../guides/sandbox.md#profiles)",
         "--egress-proxy http": "[proxies](../guides/proxy.md)",
         "--direct-dns is": "[`--direct-dns`](addresses.md#asking-a-particular-dns-server)",
         "--generator kernel makes": "[generators](generators.md)",
@@ -47,17 +47,18 @@ _SUMMARIES = {
     "app up": {
         "Without -d,": "[how applications run](app-lifecycle.md)",
         "Once this host has seen": "[how applications run](app-lifecycle.md)",
-        "After --sandbox,": "[confined applications](sandbox.md#confined-applications)",
+        "After --sandbox,": "[confined applications](../guides/sandbox.md#confined-applications)",
     },
     "app attach": {
-        "In a start command's terminal,": "[the terminal](terminal.md) and [breakpoints](../guides/apps.md#breakpoints)"
+        "In a start command's terminal,": "[the terminal](app-lifecycle.md#the-terminal-of-a-start-command) and "
+        "[breakpoints](../guides/apps.md#breakpoints)"
     },
     "app restart": {"The `once` steps": "[restarts](app-lifecycle.md#restarts)"},
-    "profile": {"A profile is the file": "[profiles](sandbox.md#profiles)"},
+    "profile": {"A profile is the file": "[profiles](../guides/sandbox.md#profiles)"},
     "up": {
         "With --node-interface,": "[clusters](../guides/clusters.md)",
-        "With --serf it": "[Serf](clusters.md#serf)",
-        "--upgrade keeps": "[upgrades](../guides/upgrading.md)",
+        "With --serf it": "[Serf](../guides/clusters.md#serf)",
+        "--upgrade keeps": "[upgrades](../guides/operating.md#upgrade-appswitch)",
         "A running switch can": "[settings](switch.md#settings)",
     },
     "down": {"--force does not": "[while the switch is down](../guides/operating.md#while-the-switch-is-down)"},
@@ -65,30 +66,28 @@ _SUMMARIES = {
     "undrain": {"NAME, or a virtual IP": "[drain](#drain)"},
     "stop": {"NAME, or a virtual IP": "[drain](#drain)"},
     "token create": {
-        "In a secure cluster": "[members](../guides/members.md#add-a-host)",
-        "Use --ephemeral": "[members](../guides/members.md#add-a-host)",
-        "An unencrypted cluster": "[clusters without encryption](../guides/unencrypted-clusters.md)",
+        "In a secure cluster": "[members](../guides/clusters.md#add-a-host)",
+        "Use --ephemeral": "[members](../guides/clusters.md#add-a-host)",
+        "An unencrypted cluster": "[unencrypted clusters](../guides/clusters.md#run-a-cluster-without-encryption)",
     },
-    "trust rotate": {"All connections stay": "[replacing the authority](../guides/members.md#replace-the-authority)"},
-    "key": {"Rotation does not": "[rotating the key](../guides/unencrypted-clusters.md#rotate-the-key)"},
+    "trust rotate": {"All connections stay": "[replacing the authority](../guides/clusters.md#replace-the-authority)"},
+    "key": {"Rotation does not": "[rotating the key](../guides/clusters.md#rotate-the-key)"},
     "members remove": {
-        "In a secure cluster": "[secure clusters](../guides/members.md#remove-a-host)",
-        "In an unencrypted cluster": "[clusters without encryption](../guides/unencrypted-clusters.md#retire-a-host)",
+        "In a secure cluster": "[secure clusters](../guides/clusters.md#remove-a-host)",
+        "In an unencrypted cluster": "[clusters without encryption](../guides/clusters.md#retire-a-host)",
     },
     "reservations": {"For ten minutes": "[reserved names](addresses.md#names-of-programs-that-have-ended)"},
-    "join": {"`appswitch up --join": "[changing addresses](../guides/members.md#change-the-hosts-addresses)"},
+    "join": {"`appswitch up --join": "[changing addresses](../guides/clusters.md#change-the-hosts-addresses)"},
     "status": {"Each process of": "[health](switch.md#health)"},
     "doctor": {"It runs a test program": "[troubleshooting](../guides/troubleshooting.md#check-the-host)"},
     "apparmor": {"Ubuntu lets": "[Ubuntu](../installing.md#ubuntu-2404-and-later)"},
     "daemon": {"appswitch.service runs": "[systemd](../guides/systemd.md#start-the-switch-at-boot)"},
     "forward": {
-        "--via needs": "[forwarders](forwarders.md)",
-        "With --name, it is": "[forwarders](forwarders.md)",
+        "--via needs": "[forwarders](../guides/migrating.md#forwarders)",
+        "With --name, it is": "[forwarders](../guides/migrating.md#forwarders)",
     },
-    "policy": {"A document looks like this": "[the policy file](policy.md)"},
-    "trust": {
-        "A new cluster is": "[converting a cluster](../guides/unencrypted-clusters.md#make-a-running-cluster-secure)"
-    },
+    "policy": {"A document looks like this": "[the policy file](../guides/policy.md#rules)"},
+    "trust": {"A new cluster is": "[converting a cluster](../guides/clusters.md#make-a-running-cluster-secure)"},
     "config": {
         "Flags override": "[settings](switch.md#settings)",
         "The file is the one": "[settings](switch.md#settings)",

@@ -1,4 +1,4 @@
-"""Sets up each approach on separate hosts, runs the experiments, and writes docs/results/approaches.md."""
+"""Sets up each approach on separate hosts, runs the experiments, and writes docs/results/performance.md."""
 
 import os
 import sys

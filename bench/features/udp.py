@@ -1,4 +1,4 @@
-"""Measures UDP round trips and one-way rates, and writes a section of docs/results/benchmarks.md.
+"""Measures UDP round trips and one-way rates, and writes a section of docs/results/performance.md.
 
 Usage: `python -m bench.features.udp [--quick] [--again] [--write DIR]`.
 """

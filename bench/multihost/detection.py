@@ -1,6 +1,6 @@
 """`make bench-detection`: measures how soon five hosts notice that one of them has died, hangs, is slow or is cut off.
 
-It writes a section of docs/results/cluster-benchmarks.md.
+It writes a section of docs/results/performance.md.
 It uses the tests' hosts, which are network namespaces.
 
 Each round of a case has a new cluster. The slow cases run several clusters at a time.

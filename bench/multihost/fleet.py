@@ -1,6 +1,6 @@
 """`make bench-fleet`: measures what ordinary events cost a cluster of 40 switches.
 
-It writes a section of docs/results/cluster-benchmarks.md.
+It writes a section of docs/results/performance.md.
 It uses the tests' hosts, which are network namespaces.
 `synthetic.py` has the cases with more hosts than one machine can run.
 

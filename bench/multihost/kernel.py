@@ -1,6 +1,6 @@
 """`make bench-kernel`: compares the kernel (BPF) generator with native TCP, a bridge and the default generator.
 
-It writes a section of docs/results/benchmarks.md.
+It writes a section of docs/results/performance.md.
 It uses the tests' hosts.
 
 TIME_WAIT is turned off on the hosts.

@@ -1,6 +1,6 @@
 """`make bench-secure`: compares a secure cluster with plain processes over its tunnel, over stunnel and unencrypted.
 
-It rewrites one section of docs/results/cluster-benchmarks.md. It uses the tests' hosts, so tests/ must be on the path.
+It rewrites one section of docs/results/performance.md. It uses the tests' hosts, so tests/ must be on the path.
 
 Throughput is what the server of iperf3 receives. TIME_WAIT is turned off.
 """

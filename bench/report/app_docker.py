@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/container-benchmarks.md on the published ports of a copy's containers."""
+"""Renders the section of docs/results/performance.md on the published ports of a copy's containers."""
 
 from ..harness.record import Run
 from .tables import figure, gaps, made, reflow, spread, table

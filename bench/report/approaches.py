@@ -1,4 +1,4 @@
-"""Renders docs/results/approaches.md, which compares AppSwitch with other ways to give an application an identity."""
+"""Renders docs/results/performance.md, which compares AppSwitch with other ways to give an application an identity."""
 
 import math
 

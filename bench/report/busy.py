@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/workload-benchmarks.md on busy servers."""
+"""Renders the section of docs/results/performance.md on busy servers."""
 
 from ..harness.record import Run
 from .beside_pasta import FILE, failures, rates

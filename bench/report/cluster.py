@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/cluster-benchmarks.md on connections between hosts and the spread of changes."""
+"""Renders the section of docs/results/performance.md on connections between hosts and the spread of changes."""
 
 from ..harness.lab import Lab
 from ..harness.record import Run
@@ -64,7 +64,7 @@ def _connections(results: Results) -> str:
 
 {table(["", *_COMPARED], rows)}
 
-The switch adds no round trip to a connect, and is not in the data path afterwards. [One host](benchmarks.md) explains
+The switch adds no round trip to a connect, and is not in the data path afterwards. [One host](performance.md) explains
 *one core*, *unpinned* and *polling*. *Without the core*, the
 [compiled core](../guides/operating.md#check-the-compiled-core) is off, and the brackets show the ratio to native.
 """

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/benchmarks.md on the time that commands take."""
+"""Renders the section of docs/results/performance.md on the time that commands take."""
 
 from ..harness.lab import Lab
 from ..harness.record import Run

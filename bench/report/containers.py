@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/container-benchmarks.md on Docker, and its plot."""
+"""Renders the section of docs/results/performance.md on Docker, and its plot."""
 
 from ..harness import traps
 from ..harness.record import Run

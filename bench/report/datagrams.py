@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/workload-benchmarks.md on UDP and DNS that leave the host."""
+"""Renders the section of docs/results/performance.md on UDP and DNS that leave the host."""
 
 from ..harness.lab import Settings
 from ..harness.record import Run

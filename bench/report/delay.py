@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/cluster-benchmarks.md on new connections over a link with delay."""
+"""Renders the section of docs/results/performance.md on new connections over a link with delay."""
 
 from ..harness.stats import Results, ratio
 from ..multihost.delay import APPSWITCH, CASE, CELLS, LINK_LOAD, NATIVE, ONE_WAY_US, WORKER_TIME

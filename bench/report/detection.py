@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/cluster-benchmarks.md on failure detection and false alarms."""
+"""Renders the section of docs/results/performance.md on failure detection and false alarms."""
 
 from ..harness.lab import Settings
 from ..harness.record import Run
@@ -57,7 +57,7 @@ def files(run: Run) -> dict[str, str]:
 ## Failure detection
 
 The five hosts use the default `--timings lan`, and the time runs from the fault until all other hosts mark the host as
-failed, unless the row says otherwise. [Clusters](../reference/clusters.md#failures) describes the effect on programs.
+failed, unless the row says otherwise. [Clusters](../guides/clusters.md#failures) describes the effect on programs.
 
 {made(run, "make bench-detection", runs(run.settings))}
 

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/cluster-benchmarks.md on connects that can fail over."""
+"""Renders the section of docs/results/performance.md on connects that can fail over."""
 
 from ..harness.record import Run
 from ..harness.stats import Results, ratio

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/benchmarks.md on what each fast path gains."""
+"""Renders the section of docs/results/performance.md on what each fast path gains."""
 
 from typing import NamedTuple
 

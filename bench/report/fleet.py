@@ -1,4 +1,4 @@
-"""Renders a section of docs/results/cluster-benchmarks.md: what ordinary events cost a cluster of many hosts."""
+"""Renders a section of docs/results/performance.md: what ordinary events cost a cluster of many hosts."""
 
 from ..harness.lab import Lab, Settings
 from ..harness.record import Run
@@ -68,7 +68,7 @@ several rounds.
 
 {table(["event", "packets of all hosts"], packets)}
 
-The connects and datagrams go to a [closed port](../reference/clusters.md#closed-ports) of a name that runs on every
+The connects and datagrams go to a [closed port](../guides/clusters.md#closed-ports) of a name that runs on every
 host. The idle traffic is subtracted. It varies, so a total can be off by a few hundred.
 
 {table(["work of one switch", "processor time"], costs)}

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/benchmarks.md on forwarders."""
+"""Renders the section of docs/results/performance.md on forwarders."""
 
 from ..harness.record import Run
 from .tables import made, reflow, spread, table
@@ -28,9 +28,9 @@ def markdown(run: Run) -> str:
     text = f"""
 ## Forwarders
 
-An ordinary user runs [`appswitch forward`](../reference/forwarders.md), socat and `ssh -L` under root's switch. iperf3
-sends one stream, and wrk opens a connection for each request. The two machines are network namespaces, so all processes
-share the same cores.
+An ordinary user runs [`appswitch forward`](../guides/migrating.md#forwarders), socat and `ssh -L` under root's switch.
+iperf3 sends one stream, and wrk opens a connection for each request. The two machines are network namespaces, so all
+processes share the same cores.
 
 {made(run, "make bench-forward")}
 

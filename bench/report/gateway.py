@@ -1,4 +1,4 @@
-"""Renders a section of docs/results/cluster-benchmarks.md, which compares an AppSwitch gateway with HAProxy."""
+"""Renders a section of docs/results/performance.md, which compares an AppSwitch gateway with HAProxy."""
 
 from ..harness.record import Run
 from .tables import figure, gaps, made, reflow, spread, table

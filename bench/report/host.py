@@ -1,4 +1,4 @@
-"""Renders a section of docs/results/benchmarks.md: AppSwitch's overhead on one host."""
+"""Renders a section of docs/results/performance.md: AppSwitch's overhead on one host."""
 
 from collections.abc import Callable
 

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/benchmarks.md on the kernel generator."""
+"""Renders the section of docs/results/performance.md on the kernel generator."""
 
 from ..harness.record import Run
 from ..harness.stats import Results

@@ -1,4 +1,4 @@
-"""Renders a section of docs/results/container-benchmarks.md, which compares AppSwitch with kube-proxy."""
+"""Renders a section of docs/results/performance.md, which compares AppSwitch with kube-proxy."""
 
 from ..harness.record import Run
 from ..harness.stats import ratio

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/benchmarks.md that compares AppSwitch with HAProxy, pasta and slirp4netns."""
+"""Renders the section of docs/results/performance.md that compares AppSwitch with HAProxy, pasta and slirp4netns."""
 
 from ..harness.record import Run
 from ..host.peers import APPSWITCH, CASE, CELLS, PEERS

@@ -1,4 +1,4 @@
-"""Renders a section of docs/results/cluster-benchmarks.md: what fails under pressure, beside a bridge."""
+"""Renders a section of docs/results/performance.md: what fails under pressure, beside a bridge."""
 
 from collections.abc import Callable
 from functools import partial

@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/benchmarks.md on sandboxes."""
+"""Renders the section of docs/results/performance.md on sandboxes."""
 
 from ..harness.record import Run
 from ..harness.stats import Results

@@ -165,7 +165,7 @@ The simulation also counts healthy hosts that are wrongly marked as failed. In a
 
 The *busy* cluster has 10 changes a second among 10,000 services, or among one service per host if that is more. These
 figures count only gossip. A member of a secure cluster also probes its tunnels, and
-[sends about ten times as much](cluster-benchmarks.md#a-large-cluster) when it is idle.
+[sends about ten times as much](performance.md#a-large-cluster) when it is idle.
 
 {table(["cost to one host", *head], costs)}
 

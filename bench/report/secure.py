@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/cluster-benchmarks.md on the cost of encryption."""
+"""Renders the section of docs/results/performance.md on the cost of encryption."""
 
 from ..harness.lab import Lab, Settings
 from ..harness.record import Run

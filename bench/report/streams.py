@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/workload-benchmarks.md on the throughput of one TCP stream."""
+"""Renders the section of docs/results/performance.md on the throughput of one TCP stream."""
 
 from ..harness.record import Run
 from . import workloads

@@ -1,4 +1,4 @@
-"""Renders a section of docs/results/benchmarks.md: AppSwitch's overhead per datagram."""
+"""Renders a section of docs/results/performance.md: AppSwitch's overhead per datagram."""
 
 from ..harness.lab import Lab
 from ..harness.record import Run

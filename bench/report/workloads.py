@@ -1,4 +1,4 @@
-"""Renders the section of docs/results/workload-benchmarks.md on ordinary workloads, and its plot."""
+"""Renders the section of docs/results/performance.md on ordinary workloads, and its plot."""
 
 from collections.abc import Mapping, Sequence
 

@@ -1,8 +1,8 @@
 """Lists everything that AppSwitch stores or sends, and defines the version numbers of the formats that have one.
 
 Files that outlive a switch open in every later release. Everything else is shared only with the previous and the next
-release (`release.py`). A format without a number may only gain fields or kinds that the previous release ignores.
-Whatever that would misread needs a new number here, or an adapter in `previous_release.py`.
+release (`util/release.py`). A format without a number may only gain fields or kinds that the previous release ignores.
+Whatever that would misread needs a new number here, or an adapter in `util/previous_release.py`.
 
 Each line has the format, its version constant if it has one, and its reader. A file also has its first release.
 

@@ -203,7 +203,7 @@ def test_the_last_release_is_upgraded_in_the_same_clone(tool: str, public: Path)
         switch.run(WEB, name="web")
         switch.wait_service("web")
         with host_network():
-            home(f"cd source; git checkout -q -; {documented('docs/guides/upgrading.md', f'{tool} (tool )?install')}")
+            home(f"cd source; git checkout -q -; {documented('docs/guides/operating.md', f'{tool} (tool )?install')}")
         switch.up("--upgrade")
         status = switch.ask("status")
         assert (status["version"], status["core"]["compiled"]) == (__version__, True)

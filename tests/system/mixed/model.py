@@ -71,7 +71,7 @@ class Policy:
         return host in self.owners.get(name, HOSTS)
 
     def verdict(self, client: Party, server: Party, protocol: str) -> Verdict:
-        """Follow "Order of evaluation" in docs/reference/policy.md."""
+        """Follow "Order of evaluation" in docs/guides/policy.md."""
         programs = [party for party in (client, server) if isinstance(party, Program)]
         is_inside = len(programs) == 2
         is_same = is_inside and programs[0].identity == programs[1].identity

@@ -17,7 +17,7 @@ from system.kernel.using import need_hooks
 
 pytestmark = [pytest.mark.extended, pytest.mark.same_without_core]
 
-PAGE = Path(__file__).parents[3] / "docs/reference/combinations.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/generators.md"
 COLUMNS = ["--generator=seccomp", "--generator=ptrace", "--generator=kernel", "--sandbox"]
 #: The table's columns stand for the first, and the others name users or files.
 LEFT_OUT = {"--generator", "--name", "--user", "--run-dir", "--profile", "--egress-proxy-password-file"}

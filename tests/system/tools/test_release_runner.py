@@ -34,7 +34,7 @@ class Repository:
         self.runs: list[Program] = []
         self.build.mkdir()
         (path / "docs/results").mkdir(parents=True)
-        (path / "docs/results/benchmarks.md").touch()
+        (path / "docs/results/performance.md").touch()
         (path / "code").write_text("original\n")
         (path / ".gitignore").write_text("build\n")
         shutil.copy(SOURCES / "sample_checks.mk", path / "Makefile")
@@ -102,7 +102,7 @@ def test_the_callers_variables_cannot_narrow_a_check(repository):
 
 @pytest.mark.parametrize("file", ["code", "untracked"])
 def test_a_result_counts_only_for_its_commit(repository, file):
-    assert "docs/results/benchmarks.md" in repository.check("passes")
+    assert "docs/results/performance.md" in repository.check("passes")
     repository.commit()
     assert started(output := repository.check("passes")) == []
     assert "1 of the gate's 4 checks have passed" in output

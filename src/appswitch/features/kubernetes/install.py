@@ -75,7 +75,7 @@ def check_node(containerd_socket: str) -> None:
     if reason := obstacles.obstacle(obstacles.gather(containerd_socket, [HOME, Path(runtime.FOLDER)], data)):
         raise SwitchError(
             f"this node is not supported, because {reason}. Nothing was changed. Keep the DaemonSet off this node "
-            "with a nodeSelector, and see docs/reference/kubernetes.md#supported-nodes"
+            "with a nodeSelector, and see docs/guides/kubernetes.md#supported-nodes"
         )
     host.Containerd.find(containerd_socket)
 

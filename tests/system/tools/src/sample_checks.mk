@@ -10,7 +10,7 @@ skips:
 
 passes:
 	test -z "$(PYTEST_ARGS)"
-	echo figures >>docs/results/benchmarks.md
+	echo figures >>docs/results/performance.md
 
 edits:
 	echo edited >code; echo original >code

@@ -447,7 +447,7 @@ COMMAND = ParentCommand(
     (_SUGGEST, _CHECK, _APPLY, _SHOW, _HISTORY, _ROLLBACK, _TEST),
     (OUTPUT, RUN_DIR),
     """
-A document looks like this (docs/reference/policy.md):
+A document looks like this (docs/guides/policy.md):
 
     default = "group"           # or "allow", "deny"
     [[rule]]                    # the first that matches decides

@@ -62,7 +62,7 @@ def _guarded_group(run_dir: RunDir) -> str:
 def _warn_unguarded(cause: str) -> None:
     log.warning(
         "containers are confined by Landlock, so an exec cannot inspect their processes: the cgroup hook cannot be "
-        "used (%s). See docs/reference/containers.md#the-cgroup-hook",
+        "used (%s). See docs/guides/containers.md#the-cgroup-hook",
         cause,
     )
 

@@ -3,7 +3,7 @@
 This module finds the programs, and the files that tools keep in fixed places. `installations` adds what lies beside a
 folder of programs.
 
-docs/reference/sandbox-tools.md lists what a sandbox gets of each tool.
+docs/guides/sandbox.md lists what a sandbox gets of each tool.
 """
 
 import os

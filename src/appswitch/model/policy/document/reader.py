@@ -1,4 +1,4 @@
-"""Parses and validates the TOML text of a policy (docs/reference/policy.md) into rules, tests and owners."""
+"""Parses and validates the TOML text of a policy (docs/guides/policy.md) into rules, tests and owners."""
 
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
