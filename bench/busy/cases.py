@@ -53,7 +53,7 @@ def _proxy(stack: Stack) -> list[Client]:
 
 
 def _hold_connections(stack: Stack, port: int, count: int) -> None:
-    holder = stacks.program_file(stack.lab, "hold.py")
+    holder = stacks.program_file(stack.lab, "idle_connections.py")
     stack.serve(APP, [stacks.PYTHON, "-I", holder, stack.network.address(WEB), str(port), str(count)])
 
     def is_ready() -> bool:

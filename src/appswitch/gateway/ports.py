@@ -16,7 +16,7 @@ from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.network.addresses import InterfaceAddress
-from appswitch.linux.sockets import handshake_hold
+from appswitch.linux.sockets import handshake_pause
 from appswitch.model.options.exposure import ANY4, ANY6
 from appswitch.model.options.publication import GatewayPort, Publication, client_families
 from appswitch.model.service import TCP
@@ -168,12 +168,12 @@ class IngressPort:
         self._update_acceptor()
 
     def _on_accept(self, sock: _socket.socket, host: str, port: int) -> None:
-        handshake_hold.release(sock.fileno())
+        handshake_pause.release(sock.fileno())
         self._admit(self._target, sock, host, port)
 
     def _update_acceptor(self) -> None:
         if self._sock.fileno() >= 0:  # clients may outlast the port
-            handshake_hold.set_held(self._sock.fileno(), self._is_serving and self._target.pending.is_blocked)
+            handshake_pause.set_held(self._sock.fileno(), self._is_serving and self._target.pending.is_blocked)
         if self._is_serving and not self._target.pending.is_full:
             self._acceptor.start()
         else:

@@ -1,6 +1,6 @@
 """Finds the user of a client at the machine's loopback, even if it has sent its data and closed before its turn.
 
-The kernel shows a closed socket's user only until its FIN is acknowledged, which after data takes 40 ms. `end_hold`
+The kernel shows a closed socket's user only until its FIN is acknowledged, which after data takes 40 ms. `fin_filter`
 prevents that acknowledgment where it can. Elsewhere, the server lists the closing sockets while clients are queued.
 """
 
@@ -10,7 +10,7 @@ import socket
 import time
 from contextlib import suppress
 
-from appswitch.linux.sockets import end_hold, sock_diag
+from appswitch.linux.sockets import fin_filter, sock_diag
 from appswitch.linux.sockets.view import view
 from appswitch.util.limits.bounded_dict import BoundedDict
 
@@ -50,9 +50,9 @@ class ClientUsers:
             return 0
 
     def release(self, fd: int, client: Endpoint, server: Endpoint) -> None:
-        """End a client's `end_hold`. If it has closed, its data ends now, and not only when it repeats its FIN."""
+        """End a client's `fin_filter`. If it has closed, its data ends now, and not only when it repeats its FIN."""
         with suppress(OSError):  # it has been reset
-            if end_hold.release(fd) and sock_diag.has_only_fin_left(client, server, self._netlink):
+            if fin_filter.release(fd) and sock_diag.has_only_fin_left(client, server, self._netlink):
                 view(fd).shutdown(socket.SHUT_RD)
 
     def remember_closing(self) -> None:

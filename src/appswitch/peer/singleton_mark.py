@@ -13,7 +13,7 @@ import zlib
 from collections.abc import Collection
 from contextlib import suppress
 
-from appswitch.linux.sockets import held_sockets
+from appswitch.linux.sockets import foreign_sockets
 
 
 def put(fd: int, label: str) -> None:
@@ -32,7 +32,7 @@ def find(inodes: Collection[int], labels: Collection[str]) -> set[int]:
         if status.st_mtime in checksums and status.st_atime == inode:
             found.add(inode)
 
-    held_sockets.for_each(inodes, check)
+    foreign_sockets.for_each(inodes, check)
     return found
 
 

@@ -21,7 +21,7 @@ import select
 import socket
 from collections.abc import Container, Iterable
 
-from appswitch.linux.sockets import end_hold, ports, wrapped
+from appswitch.linux.sockets import fin_filter, ports, wrapped
 from appswitch.model.apps import app_tags, forwarding
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.opening import Opening, Url
@@ -314,7 +314,7 @@ def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((place.address, place.host_port))
             if place.by_host:
-                end_hold.hold(sock.fileno())
+                fin_filter.hold(sock.fileno())
                 sock.listen(BACKLOG)
             else:  # keep other sockets off the port while nothing listens
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)

@@ -22,7 +22,7 @@ from appswitch.control.paths import RUN_DIR_VARIABLE
 from appswitch.control.requests import AddFault, ListFlows, ManagePolicy
 from appswitch.features.forward.job import Job, PortForward
 from appswitch.features.forward.listeners import listen_privately
-from appswitch.linux.sockets import end_hold, sock_diag
+from appswitch.linux.sockets import fin_filter, sock_diag
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.telemetry.flow import MAX_LIMIT
 from appswitch.switch.api import documents
@@ -298,7 +298,7 @@ class Network:
                 listener.listen()
             else:
                 listen_privately(listener, LOOPBACK, 0)
-                end_hold.hold(listener.fileno())
+                fin_filter.hold(listener.fileno())
                 spec = spec._replace(argv=[*_WITH_NETLINK, *spec.argv], stdout=netlink.fileno())
             process = self._spawn(spec._replace(stdin=listener.fileno()))
             wait_until_ready(self._manager.run_dir, process, "start", has_check=False, timeout=_READY_TIMEOUT)

@@ -129,7 +129,7 @@ class SignalTracerHandle(Protocol):
         """Have it trace this process if that has a handler without SA_RESTART. Return False if it cannot be asked."""
 
     def take_over(self, tid: int, pid: int, mask: int) -> bool:
-        """Like `examine`, for a thread whose signal mask it must first set to this one (`held_threads`)."""
+        """Like `examine`, for a thread whose signal mask it must first set to this one (`seized_threads`)."""
 
     def admit_debugger(self, call: Call) -> None:
         """Let a ptrace() call continue when the tracer has detached from its target."""

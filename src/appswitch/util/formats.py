@@ -80,8 +80,8 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     ID of the offload token  table/offload_token.py
     Landlock domains         trap/calls/landlock.py
     ports of hostnames       trap/addresses/hostname_ports.py
-    holds of host ports      linux/sockets/handshake_hold.py
-    holds of clients' FINs   linux/sockets/end_hold.py
+    holds of host ports      linux/sockets/handshake_pause.py
+    holds of clients' FINs   linux/sockets/fin_filter.py
     counts of listeners      trap/listeners/user_counts.py
     links of deferring ports trap/listeners/listener_options.py
     deferred connections     trap/recovery/handover.py

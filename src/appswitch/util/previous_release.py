@@ -54,7 +54,7 @@ STATE = 12
 CHANGED_DEFAULTS = {"dns-forward": ("dns_forward", "all")}
 #: Without these in the reply to `register`, its `run` would leave a program's own Landlock rules unenforced.
 REGISTRATION_FLAGS = {"traps_landlock": True, "traps_rulesets": True}
-#: Its supervisor opens ports of localhost without `end_hold`, so a worker adds that to those that it gets.
+#: Its supervisor opens ports of localhost without `fin_filter`, so a worker adds that to those that it gets.
 HOLDS_ENDS = False
 #: Its workers save a client of such a port without details.
 SAVED_CLIENT_DETAILS: list[object] = []

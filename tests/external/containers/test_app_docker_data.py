@@ -55,7 +55,7 @@ def started_main(desk: Desk) -> Place:
 def held_copying(desk: Desk, place: Place, command: str) -> Iterator[None]:
     """Start a command that copies the main folder's data, and hold it in the middle of that, during the pause."""
     machine = desk.machine
-    holder = f"/usr/bin/python3 {desk.sources}/hold_file.py {VOLUMES}/shop_log/_data/1"
+    holder = f"/usr/bin/python3 {desk.sources}/lease_file.py {VOLUMES}/shop_log/_data/1"
     pid = machine.sh(f"rm -f held opened; {holder} & echo $!")
     try:
         machine.until("test -e held")

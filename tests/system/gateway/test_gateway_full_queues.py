@@ -1,6 +1,6 @@
 """A full accept queue only delays clients, by every way in. The switches have lowered limits and timeouts.
 
-The crowds arrive before their ports can hold them back, which test_gateway_held_clients.py is about.
+The crowds arrive before their ports can hold them back, which test_gateway_backlogged_clients.py is about.
 """
 
 import platform

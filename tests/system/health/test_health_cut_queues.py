@@ -13,7 +13,7 @@ from system.health.pools import await_states, taught
 from system.health.src.waiting import count_open
 from system.hosts.by_hand import row_of
 from system.kernel.using import need_hooks
-from system.service.held_ports import is_held
+from system.service.paused_ports import is_held
 
 WAITING = (Path(__file__).parent / "src/waiting.py").read_text()
 CHECK = ["--health-interval=0.5", "--health-failures=1", "--health-successes=1"]

@@ -23,7 +23,7 @@ from support.released import Versions, use
 from system.generators.signalling import stopped, workers_of
 from system.kernel.using import KERNEL, need_hooks
 from system.policy.fixtures import DENY, OWN, ROOT, only
-from system.service.held_ports import await_hold
+from system.service.paused_ports import await_hold
 
 pytestmark = pytest.mark.slow
 

@@ -19,7 +19,6 @@ from appswitch.model.service import UDP, PeerEndpoint
 from appswitch.peer.header import datagram
 from appswitch.peer.header.datagram import Datagram
 from appswitch.relay.other_hosts import receiver_queries
-from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import (
     ATTEMPTS,
     MAX_BUSY_PROBES,
@@ -29,6 +28,7 @@ from appswitch.relay.other_hosts.host_queries import (
     HostAnswer,
     RelayQueries,
 )
+from appswitch.relay.other_hosts.received_leases import HeldLeases
 from appswitch.relay.other_hosts.receiver_queries import ReceiverQueries
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import Packet, Reason

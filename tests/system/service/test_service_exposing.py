@@ -18,9 +18,9 @@ from support.switch import Switch
 from system.generators.signalling import stopped
 from system.service.acting import Actor, start_actor
 from system.service.exposing import bind, come, listening, one_mode, port, published, refused, until_free
-from system.service.held_ports import is_held
 from system.service.killing import kill, status
 from system.service.loads import roles
+from system.service.paused_ports import is_held
 
 __all__ = ["port"]
 

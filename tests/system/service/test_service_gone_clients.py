@@ -9,7 +9,7 @@ from contextlib import closing
 import pytest
 
 from appswitch.control.paths import RunDir
-from appswitch.linux.sockets import end_hold, sock_diag
+from appswitch.linux.sockets import fin_filter, sock_diag
 from appswitch.linux.sockets.tcp import has_unread_data, is_established, reset
 from appswitch.model.address import pack
 from appswitch.peer.client_users import ClientUsers
@@ -215,7 +215,7 @@ def test_a_client_that_has_reset_does_not_count_as_the_next_user_of_its_port(por
 @pytest.mark.parametrize("is_corked", [False, True])
 def test_a_held_end_comes_with_the_release_but_never_before_the_data(port, is_corked):
     listener, server, clients = port
-    end_hold.hold(listener.fileno())
+    fin_filter.hold(listener.fileno())
     with socket.create_connection(listener.getsockname()) as sock:
         client = server[0], sock.getsockname()[1]
         sock.sendall(b"first")

@@ -29,7 +29,7 @@ _PROC_TEXT = re.compile(
 _PROC_EXCEPTIONS = {
     "__main__.py",  # it writes the process's name
     "root.py",  # it links a sandbox's /dev/fd to it
-    "held_call.py",  # it tests whether it may list a thread's descriptors
+    "stopped_call.py",  # it tests whether it may list a thread's descriptors
 }
 
 

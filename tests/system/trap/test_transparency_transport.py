@@ -35,7 +35,7 @@ WITH_UNIX = {
     "linger_of_zero": "tcp",
     "low_water_mark": "tcp",
 }
-"""Ways to make a connection (scenes/holding.py), and the transport of each with `--transport unix`."""
+"""Ways to make a connection (scenes/open_connections.py), and the transport of each with `--transport unix`."""
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def holding(python: str, scenes: Path) -> Callable[..., tuple[Program, dict[str,
         switch: Switch, *options: str, ways: tuple[str, ...] = tuple(WITH_UNIX)
     ) -> tuple[Program, dict[str, Ports]]:
         program = switch.run(
-            [python, scenes / "holding.py", *ways],
+            [python, scenes / "open_connections.py", *ways],
             ip=VIP,
             options=options,
             env={"SCENE_HOST": VIP},

@@ -1,6 +1,6 @@
 """The descriptor number at which a process gets the copy of a listener."""
 
-from appswitch.trap.inspection.socket_holders import MAX_COPIES
+from appswitch.trap.inspection.socket_descriptors import MAX_COPIES
 from appswitch.trap.listeners.visible_listeners import free_number
 
 

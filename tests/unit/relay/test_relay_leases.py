@@ -9,10 +9,10 @@ from appswitch.model.address import ANY, LOOPBACK6, pack
 from appswitch.model.cluster import refusal_lease
 from appswitch.model.cluster.refusal_lease import DURATION, LeaseMessage, LeaseStep, ServicePort
 from appswitch.model.service import TCP, UDP, PeerEndpoint
-from appswitch.relay.other_hosts import granted_leases, held_leases
+from appswitch.relay.other_hosts import granted_leases, received_leases
 from appswitch.relay.other_hosts.granted_leases import GrantedLeases
-from appswitch.relay.other_hosts.held_leases import MIN_QUERIES, RENEWAL_INTERVAL, HeldLeases
 from appswitch.relay.other_hosts.host_queries import RETRY_INTERVAL
+from appswitch.relay.other_hosts.received_leases import MIN_QUERIES, RENEWAL_INTERVAL, HeldLeases
 from appswitch.table.cluster.lease_expiries import LeaseExpiries
 from support.manual_clock import ManualClock
 
@@ -169,7 +169,7 @@ def test_requests_beyond_the_limit_are_declined(network, monkeypatch):
 
 
 def test_a_port_that_was_forgotten_at_the_limit_is_asked_about_again(network, monkeypatch):
-    monkeypatch.setattr(held_leases, "MAX_PORTS", 2)
+    monkeypatch.setattr(received_leases, "MAX_PORTS", 2)
     network.restart_client()
     assert all(network.gets_lease(port) for port in (PORT, SECOND_PORT, THIRD_PORT))
     network.open_port()

@@ -17,7 +17,7 @@ from appswitch.features.forward import listeners, protocol, ssh
 from appswitch.features.forward.checks import Listings
 from appswitch.features.forward.job import ForwardError, Job, PortForward, RunOptions
 from appswitch.launch import confine, execution
-from appswitch.linux.sockets import end_hold, sock_diag
+from appswitch.linux.sockets import fin_filter, sock_diag
 from appswitch.model.identity import Refusal, check_name, check_tags
 from appswitch.model.options import run_arguments
 from appswitch.util.text.number import whole
@@ -138,7 +138,7 @@ def _with_user_check(job: Job) -> Job:
     """Admit only the forwarder's own user, and under sudo the user who typed it."""
     for fds in job.listeners:
         for fd in fds:
-            end_hold.hold(fd)
+            fin_filter.hold(fd)
     sudo_uid = whole(os.environ.get("SUDO_UID", ""), 0, _MAX_UID)
     return job._replace(netlink=sock_diag.open_socket().detach(), other_users=() if sudo_uid is None else [sudo_uid])
 

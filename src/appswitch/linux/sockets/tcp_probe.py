@@ -15,7 +15,7 @@ from socket import IPPROTO_TCP, SO_KEEPALIVE, SOL_SOCKET, TCP_KEEPIDLE
 from typing import NamedTuple
 
 from appswitch.linux.process import child
-from appswitch.linux.sockets import held_sockets
+from appswitch.linux.sockets import foreign_sockets
 
 #: The least value of TCP_KEEPIDLE. A connection that has been idle for that many seconds is probed at once.
 MIN_IDLE = 1
@@ -63,13 +63,13 @@ def _probe_and_restore(inodes: Collection[int]) -> child.ChildResult:
                 sock.setsockopt(IPPROTO_TCP, TCP_KEEPIDLE, saved[inode].idle)
 
     try:
-        held_sockets.for_each(inodes, start)
+        foreign_sockets.for_each(inodes, start)
     finally:
         remaining = set(saved)
         for _ in range(2):  # a socket may be on its way to another process
             if remaining:
                 time.sleep(_TIMER_DELAY)
-                remaining = held_sockets.for_each(remaining, restore)
+                remaining = foreign_sockets.for_each(remaining, restore)
     return child.ChildResult()
 
 

@@ -8,7 +8,7 @@ receives its datagrams, each with a header, and in batches where it can. Once a 
 `receiver_queries.py`, which holds the datagrams meanwhile, and for a worker's TCP connect by `listener_queries.py`.
 
 **A port stays closed.** Hosts that have promised so by a lease are not asked again. `refusal_leases.py` connects the
-asking side, `held_leases.py`, and the promising side, `granted_leases.py`.
+asking side, `received_leases.py`, and the promising side, `granted_leases.py`.
 
 **A row is outdated.** A datagram that followed it comes back, and is routed again (`returned_datagrams.py`). For TCP,
 `trap/listeners/listen_barrier.py` instead delays `listen()` on a port that was used before.

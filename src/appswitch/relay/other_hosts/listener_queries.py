@@ -18,9 +18,9 @@ from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.header import datagram
 from appswitch.peer.header.datagram import Datagram
-from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import QUERY_NUMBER, HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
+from appswitch.relay.other_hosts.received_leases import HeldLeases
 from appswitch.table import compiled
 from appswitch.table.store import Table
 

@@ -15,9 +15,9 @@ from appswitch.model.address import ANY
 from appswitch.model.cluster.refusal_lease import ServicePort
 from appswitch.model.service import UDP
 from appswitch.peer.header import datagram
-from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
+from appswitch.relay.other_hosts.received_leases import HeldLeases
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.bound_ports import MAX_ROWS

@@ -12,8 +12,8 @@ from appswitch.model.cluster.refusal_lease import LeaseMessage, LeaseStep, Servi
 from appswitch.model.service import TCP, UDP, PeerEndpoint
 from appswitch.peer.header.datagram import ASK, Datagram
 from appswitch.relay.other_hosts.granted_leases import GrantedLeases
-from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
+from appswitch.relay.other_hosts.received_leases import HeldLeases
 from appswitch.relay.other_hosts.remote_conversations import MAX_CANDIDATES
 from appswitch.relay.program import RelayProgram
 from appswitch.table.cluster.lease_expiries import LeaseExpiries

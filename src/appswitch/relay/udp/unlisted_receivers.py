@@ -10,9 +10,9 @@ from dataclasses import dataclass, replace
 from appswitch.dns.forward import Stats
 from appswitch.model.service import program_of
 from appswitch.peer.header.datagram import DATA, DENIED
-from appswitch.relay.other_hosts.held_leases import HeldLeases
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
+from appswitch.relay.other_hosts.received_leases import HeldLeases
 from appswitch.relay.other_hosts.receiver_queries import ReceiverQueries, ReceiverQuery
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations, header_addresses
 from appswitch.relay.packets.packets import Packet, Reason

@@ -29,7 +29,7 @@ from appswitch.table.connections.ends import (
     SocketRecord,
     SocketRecords,
 )
-from appswitch.trap.inspection import socket_holders
+from appswitch.trap.inspection import socket_descriptors
 from appswitch.trap.program import TrappedProgram
 
 Name = tuple[bytes, int]
@@ -78,7 +78,7 @@ def is_held_by_connections(program: TrappedProgram, sock: View, name: Name) -> b
     ]
     if not (bound := {user.inode for user in users if user.is_only_bound}):
         return bool(users) and all(user.is_connection for user in users)
-    sockets = socket_holders.sockets_in(namespace.of_socket(program.diag.fileno()))
+    sockets = socket_descriptors.sockets_in(namespace.of_socket(program.diag.fileno()))
     return bound.isdisjoint(inode for inode, _ in sockets)
 
 

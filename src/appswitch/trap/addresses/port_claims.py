@@ -29,8 +29,8 @@ from appswitch.model.identity import Identity
 from appswitch.model.service import Service
 from appswitch.model.serving.port_conflicts import Claimant, PortBinding, conflicts, conflicts_across_hosts
 from appswitch.table.store import Table
-from appswitch.trap.inspection import socket_holders
-from appswitch.trap.inspection.socket_holders import Descriptor
+from appswitch.trap.inspection import socket_descriptors
+from appswitch.trap.inspection.socket_descriptors import Descriptor
 from appswitch.trap.program import Failure, TrappedProgram, as_int
 
 #: A `PortBinding`, and then the other fields of a `_Claim`. The size divides a page, so a full disk cuts no record.
@@ -243,6 +243,6 @@ def _still_open(claims: Iterable[_Claim]) -> Iterator[_Claim]:
             yield claim
             continue
         if claim.namespace not in searched:
-            searched[claim.namespace] = dict(socket_holders.sockets_in(claim.namespace))
+            searched[claim.namespace] = dict(socket_descriptors.sockets_in(claim.namespace))
         if any(inode in searched[claim.namespace] for inode in inodes):
             yield claim

@@ -22,11 +22,11 @@ from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listeners.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.sockets import Listener
-from appswitch.trap.transports import full_queue, held_connects, remote, tcp, unix
+from appswitch.trap.transports import backlogged_connects, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import Connect
+from appswitch.trap.transports.backlogged_connects import Reroute
 from appswitch.trap.transports.detached import DetachedConnect
-from appswitch.trap.transports.held_connects import Reroute
 from appswitch.trap.transports.local_failover import CLOSED, offer
 from appswitch.trap.worker import Worker
 
@@ -83,8 +83,8 @@ def wait_while_full(client: Connect, reach: Reach, port: int, reroute: Reroute) 
     addresses = client.addresses_for(reach, port)
     if isinstance(client, Attempt):
         client.reach = reach
-        return held_connects.begin(client, row, addresses, reroute, interrupt=False)
-    held_connects.wait(client, reach, row, reroute)
+        return backlogged_connects.begin(client, row, addresses, reroute, interrupt=False)
+    backlogged_connects.wait(client, reach, row, reroute)
     return True
 
 
@@ -111,7 +111,7 @@ def _try_detached(
     if not (code and full):
         return code
     if not client.is_established:
-        held_connects.wait(client, reach, full[0], reroute)
+        backlogged_connects.wait(client, reach, full[0], reroute)
         return 0
     # It is too late to hold the client back, so its connection waits.
     if not worker.backlog_waiters.has_room(full[0].cookie):

@@ -25,9 +25,9 @@ from appswitch.model.service import Service, listener_path
 from appswitch.trap.addresses.port_claims import binding_for
 from appswitch.trap.calls import restricting_options, stopped_listeners
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
-from appswitch.trap.inspection import socket_holders
+from appswitch.trap.inspection import socket_descriptors
 from appswitch.trap.inspection.namespaces import is_of_host
-from appswitch.trap.inspection.socket_holders import Descriptor
+from appswitch.trap.inspection.socket_descriptors import Descriptor
 from appswitch.trap.listeners import (
     device_binding,
     listen_barrier,
@@ -216,7 +216,7 @@ def _other_holder(program: TrappedProgram, call: Call, held: Borrowed, inode: in
     """Return a descriptor of the call's socket in another process, or None."""
     # A search of all processes is slow, and most servers listen right after their own bind().
     if program.last_bound.get(call.tid) == cookie_of(held):
-        return socket_holders.find_in_family(call.tid, as_int(call.a0), inode)
+        return socket_descriptors.find_in_family(call.tid, as_int(call.a0), inode)
     return shared_listeners.find_holder(program, inode, except_pid=program.group(call.tid))
 
 

@@ -29,7 +29,7 @@ from typing import Any
 from weakref import WeakSet
 
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.sockets import handshake_hold
+from appswitch.linux.sockets import handshake_pause
 from appswitch.linux.sockets.tcp import is_reset_and_empty, reset, socket_of
 from appswitch.model.address import pack, show
 from appswitch.model.apps import app_tags
@@ -84,7 +84,7 @@ class Arrivals:
         self._queued: Counter[int] = Counter()
         #: The real ports whose listeners have had a full queue.
         self._crowded = WeakSet[Acceptor]()
-        #: The real ports whose queues may have sockets that are still held (`handshake_hold`).
+        #: The real ports whose queues may have sockets that are still held (`handshake_pause`).
         self._recently_held = WeakSet[Acceptor]()
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
@@ -102,7 +102,7 @@ class Arrivals:
         fd = listener.real_port_fd
         acceptor = Acceptor(worker.events, fd, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
         if worker.hosts.node.host:
-            if handshake_hold.is_held(fd) or handoff.poll_now(fd):  # it comes from another worker
+            if handshake_pause.is_held(fd) or handoff.poll_now(fd):  # it comes from another worker
                 self._set_held(listener, acceptor, False)
             self._full_listeners.watch(worker, listener)
         return acceptor
@@ -112,18 +112,18 @@ class Arrivals:
         if is_full:
             listener.full_at = time.monotonic()
         for acceptor in _acceptors(listener):
-            if is_full != handshake_hold.is_held(acceptor.fd):
+            if is_full != handshake_pause.is_held(acceptor.fd):
                 self._set_held(listener, acceptor, is_full)
 
     def _set_held(self, listener: Listener, acceptor: Acceptor, should_hold: bool) -> None:
-        handshake_hold.set_held(acceptor.fd, should_hold)
+        handshake_pause.set_held(acceptor.fd, should_hold)
         self._recently_held.add(acceptor)
         listener.admitted.clear()  # the C extension does not release the sockets that it accepts
 
     def _may_have_held_sockets(self, listener: Listener) -> bool:
         """Return whether a socket that is accepted at one of the listener's real ports may need to be released."""
         recent = [acceptor for acceptor in _acceptors(listener) if acceptor in self._recently_held]
-        if any(handshake_hold.is_held(acceptor.fd) or handoff.poll_now(acceptor.fd) for acceptor in recent):
+        if any(handshake_pause.is_held(acceptor.fd) or handoff.poll_now(acceptor.fd) for acceptor in recent):
             return True
         self._recently_held.difference_update(recent)
         return False
@@ -143,7 +143,7 @@ class Arrivals:
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""
     ) -> None:
         """Take ownership of a connection, and read its header. `received` is what a previous worker has read of it."""
-        handshake_hold.release(sock.fileno())
+        handshake_pause.release(sock.fileno())
         if worker.hosts.ring is None:
             _reject_unidentified(worker, listener, sock, address)
             return

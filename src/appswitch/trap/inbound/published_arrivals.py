@@ -23,7 +23,7 @@ from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
 
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.sockets import handshake_hold
+from appswitch.linux.sockets import handshake_pause
 from appswitch.linux.sockets.sockopt import SO_ACCEPTCONN
 from appswitch.linux.sockets.tcp import is_reset_and_empty, reset, reset_on_close, socket_of
 from appswitch.linux.sockets.view import View, release, view
@@ -148,7 +148,7 @@ class PublishedPorts:
         if not self._by_service[service]:
             del self._by_service[service]
         published.programs.clear()
-        handshake_hold.release(published.sock.fileno())  # other workers may still serve it
+        handshake_pause.release(published.sock.fileno())  # other workers may still serve it
         self._unwatch(worker, published)
         if published.held is not None:
             published.held[0].close()
@@ -162,7 +162,7 @@ class PublishedPorts:
 
     def _on_new_backends(self, worker: Worker, published: PublishedPort) -> None:
         """Update a port whose listeners have changed. It admits clients until they are found to be full."""
-        handshake_hold.release(published.sock.fileno())
+        handshake_pause.release(published.sock.fileno())
         for row in self._backends(worker, published):
             if (listener := worker.listeners.get(row.cookie)) is not None:
                 self._full_listeners.watch(worker, listener)
@@ -173,7 +173,7 @@ class PublishedPorts:
         for published in self._by_service.get((row.vip, row.port), ()):
             cookies = {backend.cookie for backend in self._backends(worker, published)}
             others = (worker.listeners.is_queue_full(cookie) for cookie in cookies - {row.cookie})
-            handshake_hold.set_held(published.sock.fileno(), is_full and row.cookie in cookies and all(others))
+            handshake_pause.set_held(published.sock.fileno(), is_full and row.cookie in cookies and all(others))
 
     def _bind_in_own_network(self, worker: Worker, row: Service) -> None:
         program = worker.programs.get(row.program)
@@ -247,7 +247,7 @@ class PublishedPorts:
                 published.held = None
                 full_queue.put(worker, row, earlier.fileno(), addresses)
         sock = socket_of(fd)
-        handshake_hold.release(fd)
+        handshake_pause.release(fd)
         reset_on_close(sock)
         self._admit(worker, published, (sock, address[0], address[1]))
 

@@ -31,9 +31,9 @@ from appswitch.trap.addresses.link_local import encode_name
 from appswitch.trap.addresses.reserved_ports import reserve_with
 from appswitch.trap.answering import answers
 from appswitch.trap.events import Events
-from appswitch.trap.inspection import socket_holders
+from appswitch.trap.inspection import socket_descriptors
 from appswitch.trap.inspection.close_watch import CloseWatch
-from appswitch.trap.inspection.socket_holders import Descriptor
+from appswitch.trap.inspection.socket_descriptors import Descriptor
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -65,7 +65,7 @@ def take_stored(stored: dict[str, list[int]]) -> dict[int, int]:
 
 def find_holder(program: TrappedProgram, inode: int, except_pid: int = 0) -> Descriptor | None:
     """Return a descriptor of the socket with this inode in one of the program's processes, or None."""
-    sockets = socket_holders.sockets_in(namespace.of_socket(program.diag.fileno()))
+    sockets = socket_descriptors.sockets_in(namespace.of_socket(program.diag.fileno()))
     return next((holder for found, holder in sockets if found == inode and holder.pid != except_pid), None)
 
 

@@ -21,7 +21,7 @@ from appswitch.linux.isolation import landlock
 from appswitch.linux.process import pidfd, procfs
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
-from appswitch.trap.inspection.socket_holders import Descriptor, copy_numbers
+from appswitch.trap.inspection.socket_descriptors import Descriptor, copy_numbers
 from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.sockets import release_port
 

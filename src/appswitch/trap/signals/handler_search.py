@@ -4,7 +4,7 @@ Trapping sigaction() would find them all in time, but would make that call fail 
 comes before the worker has received it, and with ENOSYS once the switch has been killed. So the worker reads /proc:
 
 - It *scans* a program's processes after the start, and for as long as they execute new commands.
-- It looks at the caller of a trapped call, at most once a second, and holds it for the tracer (`held_threads`). It
+- It looks at the caller of a trapped call, at most once a second, and holds it for the tracer (`seized_threads`). It
   includes the parent of a fork, so that a child which resolves a name for its parent cannot exit too early.
 
 /proc does not show SA_RESTART, so the program's signal tracer examines each process that is found. A process that no

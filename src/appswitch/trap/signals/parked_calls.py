@@ -33,7 +33,7 @@ from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR, ERESTARTSYS
 from appswitch.trap.answering.waiting_calls import PendingCalls, WaitingCall
 from appswitch.trap.events import NOBODY
 from appswitch.trap.program import Failure, as_int
-from appswitch.trap.signals import held_threads
+from appswitch.trap.signals import seized_threads
 from appswitch.trap.signals.machine_sleep import MachineSleep
 
 #: Seconds between two looks.
@@ -182,7 +182,7 @@ class ParkedCallWatch:
         if not _is_certain(waiting_threads.pending(tid)):
             if ptrace.interrupt(tid):
                 release()
-                held_threads.release(self._events, tid)
+                seized_threads.release(self._events, tid)
                 return True
             if not (sleepers.wake_traced(pid, tid) and _is_certain(waiting_threads.pending(tid))):
                 return False

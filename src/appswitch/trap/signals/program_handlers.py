@@ -12,7 +12,7 @@ from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.trap.program import TrappedProgram, caller_key
-from appswitch.trap.signals import held_threads, process_handlers
+from appswitch.trap.signals import process_handlers, seized_threads
 from appswitch.trap.signals.process_handlers import Handlers, InspectedProcess
 from appswitch.trap.worker import Worker
 from appswitch.util.limits.bounded_dict import BoundedDict
@@ -165,7 +165,7 @@ class ProgramHandlers:
         is_settled = self._asked.get(process.pid) == process.handlers and process.pid not in self._unattached
         if is_overdue or is_settled or not self._is_suspect(process, is_calling=True):
             return False
-        if not held_threads.hold(self._worker.events, self._program.generator, call):
+        if not seized_threads.hold(self._worker.events, self._program.generator, call):
             self._consider(process)
             return False
         self._held[call.tid] = call, process
@@ -213,14 +213,14 @@ class ProgramHandlers:
         self._abandon_requests()
         while self._passed:
             tid, passed = self._passed.popitem()
-            held_threads.take_back(self._worker.events, tid, passed.mask)
+            seized_threads.take_back(self._worker.events, tid, passed.mask)
 
     def on_attached(self, pid: int) -> None:
         self._unattached.pop(pid, None)
         if not self._unattached:
             self._timeout.cancel()
         for tid in [tid for tid, (_, process) in self._held.items() if process.pid == pid]:
-            held_threads.pass_on(self._worker.events, tid, partial(self._pass_on, *self._held.pop(tid)))
+            seized_threads.pass_on(self._worker.events, tid, partial(self._pass_on, *self._held.pop(tid)))
 
     def _pass_on(self, call: Call, process: InspectedProcess, mask: int) -> None:
         tid, tracer = call.tid, self._program.signal_tracer
@@ -228,7 +228,7 @@ class ProgramHandlers:
             self._passed[tid] = _Passed(mask, process.handlers)
             self._program.known_callers.pop(caller_key(tid, call.ip), None)
         else:
-            held_threads.take_back(self._worker.events, tid, mask)
+            seized_threads.take_back(self._worker.events, tid, mask)
 
     def on_taken_over(self, tid: int, *, has_succeeded: bool) -> None:
         if (passed := self._passed.pop(tid, None)) is None:
@@ -236,13 +236,13 @@ class ProgramHandlers:
         if not has_succeeded:
             self._harmless[passed.handlers] = None  # the tracer may not attach to it
             self._harmless_in.pop(tid, None)
-            held_threads.take_back(self._worker.events, tid, passed.mask)
+            seized_threads.take_back(self._worker.events, tid, passed.mask)
         elif (waiting := self._worker.pending.by_thread.get(tid)) is not None:  # its next call may have come first
             waiting.resume(partial(self._answer, waiting.call))
 
     def _release_held(self) -> None:
         while self._held:
-            held_threads.release(self._worker.events, self._held.popitem()[0])
+            seized_threads.release(self._worker.events, self._held.popitem()[0])
 
     def on_examined(self, pid: int, restarting: int, *, is_traced: bool) -> None:
         if (asked := self._asked.pop(pid, None)) is not None:

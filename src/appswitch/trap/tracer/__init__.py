@@ -1,9 +1,9 @@
 """The tracer: one process for each program of the ptrace generator, which does the work of a seccomp listener.
 
 It makes no decisions. It reports the program's trapped calls to a worker, and applies that worker's answers. Start
-reading at `process`, which has its loop. `stops` reads the threads' stops. `held_call` controls one stopped thread, and
-`injection` installs a descriptor in that thread. `restarts` hides the signals that the program ignores from the calls
-in `blocking_calls`.
+reading at `process`, which has its loop. `stops` reads the threads' stops. `stopped_call` controls one stopped thread,
+and `injection` installs a descriptor in that thread. `restarts` hides the signals that the program ignores from the
+calls in `blocking_calls`.
 
 A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`, `debuggers`) serves `--restart-calls` under the
 other generators. `examinations` chooses its processes, with `handler_probes` and `interrupts`. It shares `stops` and

@@ -23,7 +23,7 @@ from appswitch.model.serving import signal_handlers
 from appswitch.trap.signals import process_handlers
 from appswitch.trap.tracer import handler_probes, interrupts
 from appswitch.trap.tracer.debuggers import Debuggers
-from appswitch.trap.tracer.held_call import HeldCall
+from appswitch.trap.tracer.stopped_call import HeldCall
 from appswitch.trap.tracer.stops import Stops
 from appswitch.trap.tracer.tracees import Tracees
 

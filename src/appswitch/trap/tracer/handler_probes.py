@@ -14,7 +14,7 @@ from appswitch.linux.process import procmem
 from appswitch.linux.process.program_processes import status_numbers
 from appswitch.model.serving.signal_handlers import RECURRING_SIGNALS
 from appswitch.trap.tracer import injection
-from appswitch.trap.tracer.held_call import HeldCall
+from appswitch.trap.tracer.stopped_call import HeldCall
 
 #: The kernel's struct sigaction: the handler, its flags, the restorer and a mask.
 _ACTION = struct.Struct("=QQ16x")

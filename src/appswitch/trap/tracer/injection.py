@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from appswitch.linux.arch import NR
 from appswitch.linux.process import pidfd, procmem
 from appswitch.linux.sockets.view import view
-from appswitch.trap.tracer.held_call import HeldCall
+from appswitch.trap.tracer.stopped_call import HeldCall
 
 # The thread's calls use this much of its stack: a struct msghdr, space for one SCM_RIGHTS message, and an int[2].
 _HEADER, _RIGHTS, _PAIR = struct.Struct("=32xQQ8x"), struct.Struct("=Q8xi4x"), struct.Struct("=ii")

@@ -25,8 +25,8 @@ from appswitch.linux.syscalls import ptrace, registers
 from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR
 from appswitch.trap.tracer import injection
 from appswitch.trap.tracer.blocking_calls import interruption_of
-from appswitch.trap.tracer.held_call import HeldCall
 from appswitch.trap.tracer.restarts import Restarts
+from appswitch.trap.tracer.stopped_call import HeldCall
 from appswitch.trap.tracer.stops import Stops
 
 # EXITKILL: a program without its tracer could attach one of its own, and let its calls through.

@@ -4,10 +4,10 @@ A connection is queued by a *carrier*, a Unix connection to the listener that pa
 addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes the server's
 listener.
 
-The caller gets a placeholder (`held_connects`), or a Unix pair that looks as if it were connecting. A blocking caller
-needs that too, because Python polls its socket after a signal. If neither is possible, a blocking `connect()` is only
-parked. Any other succeeds at once, and the connection waits in the switch. A repeated blocking `connect()` then waits
-until that has been queued.
+The caller gets a placeholder (`backlogged_connects`), or a Unix pair that looks as if it were connecting. A blocking
+caller needs that too, because Python polls its socket after a signal. If neither is possible, a blocking `connect()` is
+only parked. Any other succeeds at once, and the connection waits in the switch. A repeated blocking `connect()` then
+waits until that has been queued.
 """
 
 import errno
@@ -32,9 +32,9 @@ from appswitch.trap.answering import answers
 from appswitch.trap.answering.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.inspection.socket_finder import SocketFinder
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
-from appswitch.trap.transports import held_connects, tcp, unix
+from appswitch.trap.transports import backlogged_connects, tcp, unix
 from appswitch.trap.transports.attempt import CLOSED_PORT, Attempt, loopback_address, raw_connect
-from appswitch.trap.transports.held_connects import Reroute
+from appswitch.trap.transports.backlogged_connects import Reroute
 from appswitch.trap.transports.local_failover import CLOSED, replacement
 from appswitch.trap.worker import Worker
 
@@ -92,7 +92,7 @@ def _wait(
                     waiting.park(attempt.program, attempt.call, ours)
                 on_failure.pop_all()
                 return
-    if has_room and held_connects.begin(attempt, row, addresses, reroute, interrupt=interrupt):
+    if has_room and backlogged_connects.begin(attempt, row, addresses, reroute, interrupt=interrupt):
         return
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
         tcp.connect(attempt, partial(_hold_connection, attempt, row), addresses, interrupt=interrupt)

@@ -7,7 +7,7 @@ When the focus moves, `focus.py` ranks the copies (`model/apps/focus.py`) and wr
 moves exposed and forwarded ports between programs, and `stale_connections.py` makes browsers reconnect.
 
 The same update then lets `program_ports.py` give the remaining ports to the programs of `run --forward`. Both open and
-close them with `held_ports.py`.
+close them with `assigned_ports.py`.
 
 `app_query.py` tells a runner who listens, and `open_request.py` opens and closes a port of a program that already runs.
 `idle_ports.py` holds the ports of the parts that are down.

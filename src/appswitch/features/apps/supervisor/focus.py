@@ -17,8 +17,8 @@ from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import InheritRank, ReportCheckouts, ReportPartPorts, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
+from appswitch.features.apps.supervisor.assigned_ports import HeldPorts
 from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
-from appswitch.features.apps.supervisor.held_ports import HeldPorts
 from appswitch.features.apps.supervisor.idle_ports import IdlePorts
 from appswitch.features.apps.supervisor.program_ports import ProgramPorts
 from appswitch.linux.events.timers import Timer

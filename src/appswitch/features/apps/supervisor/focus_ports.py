@@ -6,7 +6,7 @@ which a program holds for as long as it listens on that port and its copy forwar
 
 from dataclasses import dataclass
 
-from appswitch.features.apps.supervisor.held_ports import HeldPorts
+from appswitch.features.apps.supervisor.assigned_ports import HeldPorts
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.opening import Opening
 from appswitch.model.options.exposure import PublishedSocket

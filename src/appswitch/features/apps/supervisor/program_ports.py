@@ -5,7 +5,7 @@ user reaches at a port.
 """
 
 from appswitch.control.channel import messages
-from appswitch.features.apps.supervisor.held_ports import HeldPorts
+from appswitch.features.apps.supervisor.assigned_ports import HeldPorts
 from appswitch.model.apps import forwarding
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.forwarding import UserPort

@@ -54,7 +54,7 @@ from appswitch.features.apps.worker.waiting_clients import (
     unread,
 )
 from appswitch.linux.events.acceptor import Acceptor
-from appswitch.linux.sockets import end_hold, sock_diag, wrapped
+from appswitch.linux.sockets import fin_filter, sock_diag, wrapped
 from appswitch.linux.sockets.tcp import has_unread_data, is_reset_and_empty, loopback_pair, reset_on_close, socket_of
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
@@ -138,7 +138,7 @@ class OpenedPorts(WorkerExtension):
     def _add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
         """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
         if not previous_release.HOLDS_ENDS:
-            end_hold.hold(fd)
+            fin_filter.hold(fd)
         acceptor = Acceptor(self._events, fd, partial(self._on_accept, fd), self._worker.handle_fd_shortage)
         earlier_programs = self._close_port(endpoint) if endpoint in self._ports else set()
         self._ports[endpoint] = acceptor, earlier_programs | {number}

@@ -12,7 +12,7 @@ from functools import partial
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.trap.inspection.socket_holders import find_in_family
+from appswitch.trap.inspection.socket_descriptors import find_in_family
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.detached import DetachedConnect

@@ -18,7 +18,7 @@ from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
 from system.generators.signalling import pause
 from system.hosts.by_hand import row_of
-from system.service.held_ports import await_hold, is_held
+from system.service.paused_ports import await_hold, is_held
 
 pytestmark = pytest.mark.slow
 
@@ -32,7 +32,7 @@ MAKE_ROOM = "for _ in own: take(l)[0].close()"
 
 @pytest.fixture(scope="module")
 def lab_environment(tmp_path_factory):
-    lowered = {"trap.transports.held_connects.MAX_PLACEHOLDERS": MAX_PLACEHOLDERS}
+    lowered = {"trap.transports.backlogged_connects.MAX_PLACEHOLDERS": MAX_PLACEHOLDERS}
     return environment_with(tmp_path_factory.mktemp("constants"), lowered)
 
 

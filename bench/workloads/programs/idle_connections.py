@@ -1,4 +1,7 @@
-"""hold.py ADDRESS PORT COUNT: opens idle connections and prints "ready". Exits as soon as the server closes one."""
+"""idle_connections.py ADDRESS PORT COUNT: opens idle connections and prints "ready".
+
+Exits as soon as the server closes a connection.
+"""
 
 import select
 import socket

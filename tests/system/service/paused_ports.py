@@ -4,7 +4,7 @@ import socket
 from contextlib import suppress
 
 from appswitch.linux.process import pidfd, procfs
-from appswitch.linux.sockets import handshake_hold
+from appswitch.linux.sockets import handshake_pause
 from support.program import wait_until
 
 
@@ -14,7 +14,7 @@ def is_held(pid, port):
         with suppress(OSError, ValueError), socket.socket(fileno=pidfd.copy_of(pid, number)) as sock:
             is_inet = sock.family in (socket.AF_INET, socket.AF_INET6)
             if is_inet and sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and sock.getsockname()[1] == port:
-                return handshake_hold.is_held(sock.fileno())
+                return handshake_pause.is_held(sock.fileno())
     return False
 
 
