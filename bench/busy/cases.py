@@ -42,7 +42,7 @@ def start_proxy(stack: Stack, upstream: str, port: int, idle_count: int) -> Clie
     part = stack.part(str(port))
     argv = web.wrk(stack.lab, start_nginx(part, WEB, port, upstream), keep_alive=True)
     if idle_count:
-        _hold_connections(part, port, idle_count)
+        _open_idle_connections(part, port, idle_count)
     return lambda: web.parse_load(part.run(argv))
 
 
@@ -52,7 +52,7 @@ def _proxy(stack: Stack) -> list[Client]:
     return list(map(partial(start_proxy, stack, upstream), PAIR_PORTS, (0, IDLE_COUNT), strict=True))
 
 
-def _hold_connections(stack: Stack, port: int, count: int) -> None:
+def _open_idle_connections(stack: Stack, port: int, count: int) -> None:
     holder = stacks.program_file(stack.lab, "idle_connections.py")
     stack.serve(APP, [stacks.PYTHON, "-I", holder, stack.network.address(WEB), str(port), str(count)])
 

@@ -122,8 +122,8 @@ static void follow_interruptions(const struct call *call)
         state[GAP_THREAD] = 0;
 }
 
-/* Show a new caller to trap/signals/program_handlers.py. Return true if that holds its call. */
-static bool is_held_for_tracer(const struct call *call)
+/* Show a new caller to trap/signals/program_handlers.py. Return true if that seizes its thread. */
+static bool is_seized_for_tracer(const struct call *call)
 {
     enum { TID_BITS = 24 }; /* as in caller_key() of trap/program.py */
     Object watch = GET(call->program, handler_watch);
@@ -156,7 +156,7 @@ static void serve_program(void *argument)
     if (!IS(core.listeners, _sweeping))
         METHOD(core.listeners, sweep_soon);
     follow_interruptions(&call);
-    if (!is_held_for_tracer(&call) && !answer_call(&call))
+    if (!is_seized_for_tracer(&call) && !answer_call(&call))
         CALL(loop->answer_in_python, call.program, call_object(&call));
     answers_send();
     core.pending_slots[0] = 0;

@@ -15,7 +15,7 @@
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
         X(wake_ups) X(pending_installs) X(epoll_reader) X(gate_dialer) X(peer_ports) X(core_placeholders) \
         X(deferred) \
-    CLASS(DeferredConnections) X(hold_packed) X(hold_if_idle) X(takes) \
+    CLASS(DeferredConnections) X(retain_packed) X(retain_if_idle) X(takes) \
     CLASS(PeerPorts) X(assign) \
     CLASS(GateDialer) X(splice) \
     CLASS(PendingInstalls) X(_map) \
@@ -72,7 +72,7 @@
     CREATED(SocketRecord) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
         X(slot) X(to) X(binding) X(leads_outside) X(substitute_port) \
     CLASS(Listeners) X(_by_cookie) X(_guests) X(_sweeping) X(accepting) X(sweep_soon) \
-    CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) X(is_shared) \
+    CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(is_kept_open) X(is_shared) \
         X(inherited) X(name) X(native) X(note_thread) X(number) X(options) X(program) X(real_port_fd) X(row) \
         X(waiting) X(windows) X(defer_seconds) X(untrapped) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
@@ -89,7 +89,7 @@
     CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \
     CREATED(Handshake) X(timestamp) X(call) X(end) X(fd) X(inode) X(owner) X(process) X(program) X(reach) X(rows) \
         X(started) X(translation) X(waiter) \
-    CLASS(CorePlaceholders) X(check_soon) X(checking) X(end_holds_in) X(fd) X(holding) X(is_enabled) \
+    CLASS(CorePlaceholders) X(check_soon) X(checking) X(limit_parking_to) X(fd) X(has_parked) X(is_enabled) \
     CREATED(CorePlaceholder) X(call) X(end) X(escalate) X(inode) X(owner) X(peer) X(port) X(process) X(program) \
         X(reach) X(readers) X(ready_since) X(real) X(rows) X(started) X(successor) X(timestamp) X(translation) \
         X(waiter) X(will_ask) \
@@ -104,7 +104,7 @@
     CLASS(Header) X(client) X(sender) X(server) X(server_port) AT(Header, party, 9) \
     CLASS(Party) AT(Party, outside, 6) \
     CLASS(BacklogWaiters) X(_waiting) X(wake_one) \
-    CLASS(TableWaiters) X(held) \
+    CLASS(TableWaiters) X(destinations) \
     CLASS(Counters) X(_values) \
     CLASS(MemoryMonitor) X(_low) X(_until) X(is_low) \
     CLASS(OptionOracle) X(_answers) \
@@ -125,7 +125,7 @@
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
         X(CROWDED) X(MANY_EPOLLS) X(SLOW_EPOLLS) X(SLOW_EPOLL_SEARCH) X(correct_registration) X(may_dial_gates) \
         X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate) \
-        X(CorePlaceholder) X(MAX_HOLD) X(NOT_COPIED) X(blocked_readers) X(finish_hand_over) \
+        X(CorePlaceholder) X(MAX_PARK_TIME) X(NOT_COPIED) X(blocked_readers) X(finish_hand_over) \
         X(caches_checks) X(MAX_SLOW_HANDSHAKES) X(REUSES_ADDRESS) X(NOT_PASSED) X(UNTRAPPED_SIZES) X(notice_untrapped)
 
 /* The same for the relay, whose classes are in CLASSES of relay/other_hosts/core_forwarder.py. */

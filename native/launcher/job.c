@@ -46,7 +46,7 @@ static bool needs_own_group(char **command)
            !S_ISFIFO(errors.st_mode) && (getpgrp() == getpid() || is_interactive_shell(command));
 }
 
-static bool holds_commands_terminal(void) { return has_own_group && tcgetpgrp(fds[TERMINAL]) == getpgrp(); }
+static bool has_commands_terminal(void) { return has_own_group && tcgetpgrp(fds[TERMINAL]) == getpgrp(); }
 
 static long long milliseconds(void)
 {
@@ -138,7 +138,7 @@ _Noreturn static void end_others(void)
 }
 
 /* Mark the home as in use, as linux/folder_use.py does. */
-static void hold_home(void)
+static void mark_home_in_use(void)
 {
     const char *home = getenv("HOME");
     if (home)
@@ -152,7 +152,7 @@ _Noreturn static void run_init(pid_t command)
     struct request request;
     while (next_signal(&info)) /* the command may have been forked too late for these */
         continue;
-    hold_home();
+    mark_home_in_use();
     while (!reap(command)) {
         bool has_request = await_message(-1);
         while (next_signal(&info))
@@ -187,7 +187,7 @@ static void pass_on(int number, bool is_from_kernel)
 {
     bool is_job_signal = number == SIGCONT || number == SIGTSTP || number == SIGTTIN || number == SIGTTOU;
     struct request request = {(unsigned char)number, has_own_group && (is_from_kernel || is_job_signal),
-                              number == SIGCONT && holds_commands_terminal()};
+                              number == SIGCONT && has_commands_terminal()};
     tell(&request, sizeof request);
 }
 
@@ -205,7 +205,7 @@ static void take_default_action(int number)
 static void on_stop(int number)
 {
     sigset_t pending;
-    if ((number == SIGTTIN || number == SIGTTOU) && holds_commands_terminal()) {
+    if ((number == SIGTTIN || number == SIGTTOU) && has_commands_terminal()) {
         pass_on(SIGCONT, false);
         return;
     }
@@ -272,7 +272,7 @@ void start_job(char **command)
     has_own_group = needs_own_group(command);
     fds[SIGNALS] = checked(signalfd(-1, &all, SFD_NONBLOCK | SFD_CLOEXEC));
     fds[TERMINAL] = open("/dev/tty", O_RDONLY | O_NONBLOCK | O_CLOEXEC);
-    bool takes_terminal = holds_commands_terminal();
+    bool takes_terminal = has_commands_terminal();
     checked(pipe2(requests, O_CLOEXEC));
     checked(pipe2(reports, O_CLOEXEC));
     if (unshare(CLONE_NEWPID))

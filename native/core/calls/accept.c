@@ -15,7 +15,7 @@ static int dequeue(Object listener, int sock, struct connection_addresses *addre
     int carrier = accept4(sock, NULL, NULL, SOCK_CLOEXEC);
     int end = carrier < 0 ? -1 : carrier_receive(own(carrier), addresses);
     if (end < 0 || !lacks_awaited_data(listener, end) ||
-        !is_true(METHOD(GET(core.worker, deferred), hold_if_idle, GET(listener, row), integer(end),
+        !is_true(METHOD(GET(core.worker, deferred), retain_if_idle, GET(listener, row), integer(end),
                         addresses_object(addresses))))
         return end;
     wake_backlog_waiters(listener);

@@ -32,7 +32,7 @@ static bool is_new_socket(const struct attempt *attempt)
     if (attempt->family == AF_INET6 && is_v4(attempt->addresses.server) && int_option(sock, IPPROTO_IPV6, IPV6_V6ONLY))
         return false;
     return !contains(GET(attempt->call->program, refused), attempt->cookie) &&
-           !contains(FINAL(GET(GET(core.worker, table_waiters), held)), attempt->cookie);
+           !contains(FINAL(GET(GET(core.worker, table_waiters), destinations)), attempt->cookie);
 }
 
 static bool is_current(Object cached)

@@ -67,7 +67,7 @@ bool handle_setsockopt(struct call *call)
     return true;
 }
 
-/* Handle SO_ERROR. The kernel's value is correct unless the connect() is held, failing over or in the background. */
+/* Handle SO_ERROR. The kernel's value is correct unless the connect() is parked, failing over or in the background. */
 static bool handle_error(const struct call *call)
 {
     if (contains(GET(GET(call->program, interruptions), errors), caller_thread(call)))
@@ -75,14 +75,14 @@ static bool handle_error(const struct call *call)
     Object observed = GET(GET(call->program, failover_clients), observed);
     if (length(observed) && contains(observed, caller_process(call)))
         return false;
-    Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
+    Object parked = FINAL(GET(GET(core.worker, table_waiters), destinations)),
            remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie)),
            background = FINAL(GET(core.worker, background));
-    if (!length(held) && !length(remote) && !length(background) && !length(FINAL(GET(core.handshakes, by_cookie))))
+    if (!length(parked) && !length(remote) && !length(background) && !length(FINAL(GET(core.handshakes, by_cookie))))
         return leave_to_kernel(call);
     Object cookie;
     int sock = caller_copy_socket(call, &cookie);
-    if (contains(held, cookie))
+    if (contains(parked, cookie))
         return false;
     if (contains(background, cookie))
         return placeholder_hand_over(call, sock, cookie);

@@ -49,7 +49,7 @@ void call_unpark(Object waiter)
     delete(FINAL(GET(core.pending, by_thread)), item(GET(waiter, call), Call_tid));
 }
 
-/* Request one event for the next connection at a held listener, as Events.arm() does. */
+/* Request one event for the next connection at a listener that is kept open, as Events.arm() does. */
 void listener_arm(Object listener)
 {
     if (IS(listener, armed))
@@ -68,9 +68,9 @@ void waiter_park(const struct call *call, Object listener, int fd)
         PYTHON(wait_in_accept, core.worker, listener, call->program, call_object(call), integer(fd));
         return;
     }
-    if (!IS(listener, held)) {
+    if (!IS(listener, is_kept_open)) {
         checked(dup3(fd, (int)GET_INT(listener, number), O_CLOEXEC));
-        SET(listener, held, Py_True);
+        SET(listener, is_kept_open, Py_True);
     }
     listener_arm(listener);
     store(GET(listener, waiting), caller_thread(call), call_park(call, FINAL(tuple_of(NULL, 0))));
@@ -98,8 +98,8 @@ Object waiter_first(Object listener)
 /* Release our copy of the listener unless calls wait on it, so that the program's close() really closes it. */
 void listener_release(Object listener)
 {
-    if (IS(listener, held) && !IS(listener, waiting)) {
-        SET(listener, held, Py_False);
+    if (IS(listener, is_kept_open) && !IS(listener, waiting)) {
+        SET(listener, is_kept_open, Py_False);
         dup3(core.placeholder_fd, (int)GET_INT(listener, number), O_CLOEXEC);
     }
 }

@@ -134,7 +134,7 @@ bool answer_accept(const struct call *call, Object waiter, Object listener, int 
 void give_to_waiter(Object listener, Object waiter, int end, const struct connection_addresses *addresses)
 {
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
-    if (IS(listener, held))
+    if (IS(listener, is_kept_open))
         notice_untrapped(listener, (int)GET_INT(listener, number));
     bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
     if (!ours || IS(call.program, strays) || IS(waiter, done) || GET(waiter, _timer) != Py_None ||

@@ -23,7 +23,7 @@ static void deliver(const struct attempt *attempt, int theirs, const struct conn
         reset_at_close(theirs, false);
         METHOD(GET(core.worker, gate_dialer), splice, integer(theirs), integer(attempt->dialed));
     } else if (attempt->is_deferred) {
-        if (!is_true(METHOD(GET(core.worker, deferred), hold_packed, attempt->row, integer(disown(theirs)),
+        if (!is_true(METHOD(GET(core.worker, deferred), retain_packed, attempt->row, integer(disown(theirs)),
                             bytes_of(addresses, sizeof *addresses), GET(attempt->call->program, number))))
             note_declined_deferral(as_unsigned(GET(attempt->row, cookie)));
     } else if (attempt->waiter) {

@@ -1,5 +1,5 @@
 /* Serves a non-blocking connect that may fail over, as trap/transports/background.py and linux/sockets/placeholder.py
- * do. The client has a placeholder until it reads SO_ERROR, or until the end of its connect() if that is held. The
+ * do. The client has a placeholder until it reads SO_ERROR, or until the end of its connect() if that is parked. The
  * state belongs to trap/other_hosts/core_placeholders.py, which hands every outcome except plain success to Python.
  */
 #include "transports.h"
@@ -87,11 +87,11 @@ static Object new_record(const struct attempt *attempt, int placeholder)
 }
 
 /* Give the caller a placeholder while `real` connects, and take over `real`. `options` are those that the caller has
- * set, or NULL. With `is_held`, the call waits for a moment. Return false, with nothing changed, to leave it to Python.
+ * set, or NULL. With `parks`, the call waits for a moment. Return false, with nothing changed, to leave it to Python.
  */
-bool placeholder_begin(struct attempt *attempt, int real, Object options, bool is_held)
+bool placeholder_begin(struct attempt *attempt, int real, Object options, bool parks)
 {
-    if (!IS(owner(), is_enabled) || !hosts_are_healthy(attempt->row) || (is_held && !can_park(attempt->call)))
+    if (!IS(owner(), is_enabled) || !hosts_are_healthy(attempt->row) || (parks && !can_park(attempt->call)))
         return false;
     int peer = open_peer(), placeholder = peer < 0 ? -1 : open_placeholder(attempt, peer, options);
     if (placeholder < 0)
@@ -99,7 +99,7 @@ bool placeholder_begin(struct attempt *attempt, int real, Object options, bool i
     Object cookie = cookie_of(placeholder), record = new_record(attempt, placeholder);
     if (watch(real, EPOLLOUT, cookie))
         return false;
-    SET(record, will_ask, boolean(!is_held));
+    SET(record, will_ask, boolean(!parks));
     SET(record, end, attempt_install(attempt, placeholder, cookie, options));
     /* From here on the connect continues, even if a signal cancels the call. */
     SET(record, real, integer(disown(real)));
@@ -108,13 +108,13 @@ bool placeholder_begin(struct attempt *attempt, int real, Object options, bool i
     if (!IS(owner(), checking))
         UPKEEP(owner(), check_soon);
     attempt_retire_old(attempt, placeholder);
-    if (!is_held) {
+    if (!parks) {
         call_answer(attempt->call, EINPROGRESS);
         return true;
     }
     SET(record, waiter, call_park(attempt->call, FINAL(tuple_of(NULL, 0))));
-    if (!IS(owner(), holding))
-        UPKEEP(owner(), end_holds_in, SUPPORT(MAX_HOLD));
+    if (!IS(owner(), has_parked))
+        UPKEEP(owner(), limit_parking_to, SUPPORT(MAX_PARK_TIME));
     return true;
 }
 
@@ -214,37 +214,38 @@ bool placeholder_hand_over(const struct call *call, int sock, Object cookie)
     return true;
 }
 
-/* A connect() that is held, and whose connection is ready. `placeholder` is our copy. */
-struct held_call {
+/* A connect() that is parked, and whose connection is ready. `placeholder` is our copy. */
+struct parked_call {
     Object record;
     struct call call;
     int placeholder;
     bool is_unparked;
 };
 
-static void end_hold(void *argument)
+static void unpark(void *argument)
 {
-    struct held_call *held = argument;
-    struct hand_over step = {.record = held->record};
-    Object waiter = GET(held->record, waiter);
-    int sock = own(held->placeholder);
-    if (IS(waiter, done) || !call_is_pending(&held->call) || !prepare(&step, &held->call, sock))
+    struct parked_call *parked = argument;
+    struct hand_over step = {.record = parked->record};
+    Object waiter = GET(parked->record, waiter);
+    int sock = own(parked->placeholder);
+    if (IS(waiter, done) || !call_is_pending(&parked->call) || !prepare(&step, &parked->call, sock))
         return;
     call_unpark(waiter);
-    held->is_unparked = true;
+    parked->is_unparked = true;
     replace(&step);
-    call_answer(&held->call, EINPROGRESS); /* the program learns the outcome in its usual way */
+    call_answer(&parked->call, EINPROGRESS); /* the program learns the outcome in its usual way */
 }
 
-/* Give the real socket to a connect() that is held, and close `placeholder`. Return false to leave that to Python. */
-static bool answer_held_call(Object record, int placeholder)
+/* Give the real socket to a connect() that is parked, and close `placeholder`. Return false to leave that to Python. */
+static bool answer_parked_call(Object record, int placeholder)
 {
-    struct held_call held = {record, call_from(GET(record, program), GET(record, call)), disown(placeholder), false};
-    Object error = in_scope(end_hold, &held) ? NULL : take_exception();
-    if (!held.is_unparked)
+    struct parked_call parked = {record, call_from(GET(record, program), GET(record, call)), disown(placeholder),
+                                 false};
+    Object error = in_scope(unpark, &parked) ? NULL : take_exception();
+    if (!parked.is_unparked)
         return false;
     if (error)
-        METHOD(core.worker, failed, held.call.program, GET(record, call), error);
+        METHOD(core.worker, failed, parked.call.program, GET(record, call), error);
     waiter_answered(GET(record, waiter));
     return !error;
 }
@@ -269,7 +270,7 @@ static int copy_placeholder(Object record, Object cookie)
     return found == as_unsigned(cookie) ? (int)copy : -1;
 }
 
-/* Connect the placeholder to its peer, and answer a held call, once the real socket is connected.
+/* Connect the placeholder to its peer, and answer a parked call, once the real socket is connected.
  * Return false to leave the rest to Python.
  */
 static bool make_ready(Object record, Object cookie)
@@ -288,7 +289,7 @@ static bool make_ready(Object record, Object cookie)
         return false;
     set_int_option(placeholder, IPPROTO_IP, IP_MINTTL, 0);
     SET(record, ready_since, keep(PyFloat_FromDouble(now())));
-    if (now() - as_float(GET(record, started)) < as_float(SUPPORT(MAX_HOLD)))
+    if (now() - as_float(GET(record, started)) < as_float(SUPPORT(MAX_PARK_TIME)))
         SET(peer_of(row), slow_handshakes, integer(0));
     count(TO_REMOTE);
     struct call call = {.program = GET(record, program)};
@@ -301,7 +302,7 @@ static bool make_ready(Object record, Object cookie)
     };
     flow_record(&attempt, 0);
     if (GET(record, waiter) != Py_None)
-        return answer_held_call(record, placeholder);
+        return answer_parked_call(record, placeholder);
     close_now(placeholder);
     return !watch(peer, EPOLLIN | EPOLLRDHUP, cookie);
 }

@@ -31,7 +31,7 @@ static int open_socket(const struct attempt *attempt, int family, Object options
 }
 
 /* How a connect is served while it may still fail over (trap/inspection/failover_clients.py). */
-enum way { DIRECTLY, BY_PLACEHOLDER, HELD, AS_PYTHON_DECIDES };
+enum way { DIRECTLY, BY_PLACEHOLDER, PARKED, AS_PYTHON_DECIDES };
 
 static bool is_valid_for(Object deadlines, Object client)
 {
@@ -49,7 +49,7 @@ static enum way choose_placeholder(const struct attempt *attempt, Object clients
     if (!reads_error && (!observed || no_exception(PyObject_RichCompareBool(observed, client, Py_NE))))
         return AS_PYTHON_DECIDES;
     bool is_nearby = GET_INT(peer_of(attempt->row), slow_handshakes) < as_int(SUPPORT(MAX_SLOW_HANDSHAKES));
-    return is_nearby ? HELD : AS_PYTHON_DECIDES;
+    return is_nearby ? PARKED : AS_PYTHON_DECIDES;
 }
 
 static enum way choose_way(const struct attempt *attempt)
@@ -94,7 +94,7 @@ bool connect_remote(struct attempt *attempt)
     enum way way = state == TCP_SYN_SENT ? choose_way(attempt) : DIRECTLY;
     if (state == TCP_CLOSE || (size_t)sent < size)
         way = AS_PYTHON_DECIDES;
-    if ((way == BY_PLACEHOLDER || way == HELD) && placeholder_begin(attempt, ours, options, way == HELD))
+    if ((way == BY_PLACEHOLDER || way == PARKED) && placeholder_begin(attempt, ours, options, way == PARKED))
         return true;
     if (way != DIRECTLY) {
         Object object = call_object(call), addresses = addresses_object(&attempt->addresses);

@@ -10,7 +10,7 @@ struct attempt {
     /* For an outside address, `reach` is an EgressPlan, and there are no rows. */
     Object cookie, touched, reach, rotation, rows, row;
     bool is_placeholder;  /* the caller's socket is connected to one of ours */
-    bool is_deferred;     /* Python holds the server's socket until the client has sent data */
+    bool is_deferred;     /* Python retains the server's socket until the client has sent data */
     bool is_order_cached; /* the rotation supplied the rows */
     long table_version;   /* at which `reach` was decided */
     uint64_t started_at;
@@ -112,7 +112,7 @@ bool handshake_connect_again(const struct attempt *, Object end);
 void handshakes_serve(void);
 
 /* placeholders.c */
-bool placeholder_begin(struct attempt *, int real, Object options, bool is_held);
+bool placeholder_begin(struct attempt *, int real, Object options, bool parks);
 bool placeholder_hand_over(const struct call *, int sock, Object cookie);
 void placeholders_serve(void);
 

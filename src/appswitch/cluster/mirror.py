@@ -2,7 +2,7 @@
 
 Incoming rows are queued and written in batches (`write`), so that no update blocks the router or other writers for
 long. A returned `list[bytes]` has messages to broadcast. In the table, the host "" is this one. A *claim* is a
-program's hold on a name and virtual IP, a *record* any other small replicated value, and an *epoch* numbers the
+program's right to a name and virtual IP, a *record* any other small replicated value, and an *epoch* numbers the
 router's starts. *Owners* are the policy's reservations of names and addresses (ownership.py).
 """
 
@@ -441,10 +441,10 @@ class Mirror:
         """Log each local claim to this virtual IP that lost to another host's, because its programs are unreachable."""
         if local_claims := _published_claims(self._table.own_claims(vip)):
             admitted = self._table.claims(vip)
-            held = {(claim.name, claim.uid) for claim in admitted if not claim.host}
+            own_claims = {(claim.name, claim.uid) for claim in admitted if not claim.host}
             holder = next((claim for claim in admitted if claim.host), None)
             for claim in local_claims:
-                if (claim.name, claim.uid) not in held and holder is not None:
+                if (claim.name, claim.uid) not in own_claims and holder is not None:
                     log.warning(
                         "%s of user %d is held by %s of user %d on host %s, which claimed it first: its programs "
                         "here are unreachable until they are restarted with another name or address",

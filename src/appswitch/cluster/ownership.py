@@ -1,8 +1,9 @@
 """Checks other hosts' rows in the service table against the policy's `[[owner]]` entries. No I/O.
 
 These reserve names, addresses and tags for certain users and hosts. mirror.py ignores the rows that fail, so that no
-host can impersonate a service. A row is a service, a *claim* (a program's hold on a name and virtual IP) or a *record*:
-a gateway, a port published on gateways, or an *engine namespace* (a container's network namespace, which root claims).
+host can impersonate a service. A row is a service, a *claim* (a program's right to a name and virtual IP) or a
+*record*: a gateway, a port published on gateways, or an *engine namespace* (a container's network namespace, which root
+claims).
 """
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -81,9 +82,9 @@ def affected(host_rows: Mapping[bytes, bytes], before: Owners, after: Owners) ->
 
 
 def _changed_addresses(before: Owners, after: Owners) -> Iterator[bytes]:
-    """Yield each address whose reserved names (`held`) changed, packed and as text: rows contain either form."""
-    for address in before.held.keys() | after.held.keys():
-        if before.held.get(address) != after.held.get(address):
+    """Yield each address whose `names_in_use` changed, packed and as text: rows contain either form."""
+    for address in before.names_in_use.keys() | after.names_in_use.keys():
+        if before.names_in_use.get(address) != after.names_in_use.get(address):
             yield from (address, unpack(address).encode())
 
 

@@ -168,12 +168,12 @@ class IngressPort:
         self._update_acceptor()
 
     def _on_accept(self, sock: _socket.socket, host: str, port: int) -> None:
-        handshake_pause.release(sock.fileno())
+        handshake_pause.resume(sock.fileno())
         self._admit(self._target, sock, host, port)
 
     def _update_acceptor(self) -> None:
         if self._sock.fileno() >= 0:  # clients may outlast the port
-            handshake_pause.set_held(self._sock.fileno(), self._is_serving and self._target.pending.is_blocked)
+            handshake_pause.set_paused(self._sock.fileno(), self._is_serving and self._target.pending.is_blocked)
         if self._is_serving and not self._target.pending.is_full:
             self._acceptor.start()
         else:

@@ -32,7 +32,7 @@ class SavedClients:
         self._ports: dict[tuple[str, int], tuple[socket.socket, Target]] | None = {}
 
     def save(self, key: bytes, sock: socket.socket, address: Any, instance: bytes, visible_port: int) -> None:
-        self._pins.hold(key, _PIN.pack(instance, visible_port))
+        self._pins.use(key, _PIN.pack(instance, visible_port))
         with suppress(OSError):  # its published port has been closed
             self._journal.put(key, (sock.getsockname()[:2], address))
 

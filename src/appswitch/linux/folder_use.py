@@ -12,7 +12,7 @@ _F_RDLCK, _F_WRLCK, _F_UNLCK = 0, 1, 2
 _LOCK = struct.Struct("h30x")
 
 
-def hold(path: str) -> None:
+def mark(path: str) -> None:
     """Mark a folder until this process exits, if its file system has locks."""
     try:
         libc.call("fcntl", os.open(path, os.O_RDONLY | os.O_DIRECTORY), _F_OFD_SETLK, _LOCK.pack(_F_RDLCK))
@@ -20,7 +20,7 @@ def hold(path: str) -> None:
         pass  # the folder then counts as unused
 
 
-def is_held(path: str) -> bool:
+def is_marked(path: str) -> bool:
     """Return whether any process has marked a folder."""
     lock = ctypes.create_string_buffer(_LOCK.pack(_F_WRLCK), _LOCK.size)
     try:

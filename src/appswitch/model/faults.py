@@ -120,7 +120,7 @@ class InjectedFault(NamedTuple):
         return self.first is not None and self.taken >= self.first
 
     @property
-    def holds(self) -> bool:
+    def suspends(self) -> bool:
         """Whether it makes connects wait."""
         return self.effect in (HANG, DELAY)
 

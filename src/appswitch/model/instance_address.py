@@ -89,13 +89,13 @@ def in_family_of(vip: bytes, address: bytes) -> bytes:
 
 def claimed(instances: Iterable[InstanceAddresses], claims: Iterable[Claim]) -> list[InstanceAddresses]:
     """Return the instances that hold their name, each without its hostname unless it holds that too."""
-    held = {(claim.host, claim.vip, claim.uid, claim.name) for claim in claims}
+    names = {(claim.host, claim.vip, claim.uid, claim.name) for claim in claims}
     valid = []
     for instance in instances:
         claimant = instance.host, instance.vip, instance.uid
-        if (*claimant, instance.name) not in held:
+        if (*claimant, instance.name) not in names:
             continue
-        has_hostname = (*claimant, instance.hostname) in held
+        has_hostname = (*claimant, instance.hostname) in names
         valid.append(instance if has_hostname else instance._replace(hostname="", hostname_address=b""))
     return valid
 

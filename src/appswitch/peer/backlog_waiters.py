@@ -54,7 +54,7 @@ class BacklogWaiters:
         #: Whether that callback has waited again, at any listener.
         self._waits_again = False
         #: Each waiting connection's listener row and virtual addresses, by our descriptor of the server's socket.
-        self.held: Final[dict[int, tuple[Service, ConnectionAddresses]]] = {}
+        self.retained: Final[dict[int, tuple[Service, ConnectionAddresses]]] = {}
         #: The listeners in whose line one waiter is no client, but only observes the queue. It takes no descriptor.
         self.observed: Final[set[int]] = set()
 
@@ -71,12 +71,14 @@ class BacklogWaiters:
             return True
         return sum(len(each.callbacks) for each in self._waiting.values()) - len(self.observed) < self._limit
 
-    def hold(self, row: Service, server_fd: int, addresses: ConnectionAddresses, callback: Callable[[], None]) -> None:
+    def retain(
+        self, row: Service, server_fd: int, addresses: ConnectionAddresses, callback: Callable[[], None]
+    ) -> None:
         """Like `wait`, for an existing connection. Its server socket `server_fd` must stay open until the callback."""
-        self.held[server_fd] = row, addresses
+        self.retained[server_fd] = row, addresses
 
         def release() -> None:
-            del self.held[server_fd]
+            del self.retained[server_fd]
             callback()
 
         self.wait(row.cookie, release)

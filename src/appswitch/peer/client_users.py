@@ -50,9 +50,9 @@ class ClientUsers:
             return 0
 
     def release(self, fd: int, client: Endpoint, server: Endpoint) -> None:
-        """End a client's `fin_filter`. If it has closed, its data ends now, and not only when it repeats its FIN."""
+        """Detach a client's `fin_filter`. If it has closed, its data ends now, and not only when it repeats its FIN."""
         with suppress(OSError):  # it has been reset
-            if fin_filter.release(fd) and sock_diag.has_only_fin_left(client, server, self._netlink):
+            if fin_filter.detach(fd) and sock_diag.has_only_fin_left(client, server, self._netlink):
                 view(fd).shutdown(socket.SHUT_RD)
 
     def remember_closing(self) -> None:

@@ -40,7 +40,7 @@ class Peer:
         self._next_check_at = 0.0
         self._lost, self._lost_at = 0, 0.0  # the consecutive SYNs with data that were lost, and when the last one was
         self.unanswered = False  # the last connect timed out, and no other has been tried since
-        self.slow_handshakes = 0  # the latest handshakes in a row that took longer than a connect() may be held
+        self.slow_handshakes = 0  # the latest handshakes in a row that took longer than a connect() may be parked
 
     def takes_early_data(self, now: float) -> bool:
         return now >= self._plain_until

@@ -94,10 +94,10 @@ def other_copy_at(
 ) -> ProgramEntry | None:
     """For a program of an application, return one of another running application that holds one of these places."""
     others = (other for other in entries if entry.copy and other.copy not in (None, entry.copy))
-    return next((other for other in others if _holds_any(other, places)), None)
+    return next((other for other in others if _has_any(other, places)), None)
 
 
-def _holds_any(entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
+def _has_any(entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
     return any(place.overlaps(taken) for place in places for taken in entry.places)
 
 
@@ -111,7 +111,7 @@ def why_unavailable(entry: ProgramEntry, places: list[PublishedSocket], entries:
         return "it requires root"
     if entries is None:
         return "it is in use there"
-    holder = next((other for other in entries if _holds_any(other, places)), None)
+    holder = next((other for other in entries if _has_any(other, places)), None)
     return f"it is taken by {holder.identity.label if holder else 'another program of this host'}"
 
 
@@ -194,7 +194,7 @@ def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int, with
 
 def add(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry], uid: int) -> None:
     """Like `reserve`, for one option's addresses. A second one is IPv6, which the host may lack."""
-    others, already_held = [other for other in entries if other is not entry], len(entry.places)
+    others, earlier_count = [other for other in entries if other is not entry], len(entry.places)
     try:
         for index, place in enumerate(places):
             if place.by_host:
@@ -205,7 +205,7 @@ def add(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[Pr
                 entry.fds.setdefault("ports", []).append(fd)
                 entry.places.append(place)
     except Refusal as refusal:
-        for fd in release(entry, others, keep=already_held):
+        for fd in release(entry, others, keep=earlier_count):
             os.close(fd)
         if entry.copy:
             raise type(refusal)(_with_file_keys(str(refusal))) from None
@@ -260,8 +260,8 @@ def bind_all(places: list[PublishedSocket], uid: int) -> dict[PublishedSocket, i
 
 def release_some(entry: ProgramEntry, places: Container[PublishedSocket], entries: Iterable[ProgramEntry]) -> list[int]:
     """Like `release`, for the given places."""
-    held = sorted(zip(entry.places, entry.fds["ports"], strict=True), key=lambda pair: pair[0] in places)
-    entry.places, entry.fds["ports"] = [place for place, _ in held], [fd for _, fd in held]
+    kept_first = sorted(zip(entry.places, entry.fds["ports"], strict=True), key=lambda pair: pair[0] in places)
+    entry.places, entry.fds["ports"] = [place for place, _ in kept_first], [fd for _, fd in kept_first]
     return release(entry, entries, keep=sum(place not in places for place in entry.places))
 
 
@@ -314,7 +314,7 @@ def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.bind((place.address, place.host_port))
             if place.by_host:
-                fin_filter.hold(sock.fileno())
+                fin_filter.attach(sock.fileno())
                 sock.listen(BACKLOG)
             else:  # keep other sockets off the port while nothing listens
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 0)

@@ -1,4 +1,4 @@
-"""The supervisor's programs and their identities. A *claim* is a program's hold on a name and virtual IP.
+"""The supervisor's programs and their identities. A *claim* is a program's right to a name and virtual IP.
 
 In a cluster, `hosts` is the service table, which has the valid claims of all hosts. This module writes nothing.
 """
@@ -350,7 +350,7 @@ class Registry:
             claims = [*itertools.chain(*live.values()), *_related_claims(name, hosts)]
             derived_names.check(name, uid, claims, is_shared=is_shared(name, self._shared))
         self.check_allow_list(request.options.egress_allow)
-        _check_application(identity, (entry.identity for entry in self._holding()))
+        _check_application(identity, (entry.identity for entry in self._claimants()))
         if request.hostname is not None:
             _check_hostname(request.hostname, identity.vip, live, hosts)
         waits = tuple(
@@ -391,7 +391,7 @@ class Registry:
             raise Refusal("--at needs a cluster, and this switch is not in one: join one, or leave --at out")
         host_name = hosts.own_name()
         existing = [item for item in gateways.publications(hosts.records, host_name) if item.host != host_name]
-        existing += [item for other in self._holding() for item in other.publications(host_name)]
+        existing += [item for other in self._claimants() for item in other.publications(host_name)]
         known_gateways = gateways.gateways(hosts.records, host_name)
         return tuple(publication.claim(item, known_gateways, existing) for item in entry.publications(host_name))
 
@@ -425,7 +425,7 @@ class Registry:
             live[current_vip] = live.pop(current_vip)  # moves it to the end
         return live
 
-    def _holding(self) -> list[ProgramEntry]:
+    def _claimants(self) -> list[ProgramEntry]:
         """Return the programs that still hold their name and address."""
         entries = self.entries.values()
         return [entry for entry in entries if not (self.withdrawn and self._wanted(entry)[0] in self.withdrawn)]

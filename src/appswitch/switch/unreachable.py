@@ -24,7 +24,7 @@ class UnreachableSwitch(NamedTuple):
     pid: int  # its keeper's
     run_dir: RunDir
     ports: frozenset[int]  # the host's TCP ports at which it listens
-    holds_lock: bool  # its lock file is still in place, so no other switch can start there
+    has_lock: bool  # its lock file is still in place, so no other switch can start there
 
 
 def find() -> list[UnreachableSwitch]:
@@ -46,16 +46,16 @@ def stop(switch: UnreachableSwitch) -> None:
 def _inspect(pid: int) -> UnreachableSwitch | None:
     if (link := _link_to_lock(pid)) is None:
         return None
-    run_dir, holds_lock = RunDir(os.path.dirname(link)), not link.endswith(procfs.DELETED)
-    if holds_lock and os.path.exists(f"/proc/{pid}/root{run_dir.control}"):
+    run_dir, has_lock = RunDir(os.path.dirname(link)), not link.endswith(procfs.DELETED)
+    if has_lock and os.path.exists(f"/proc/{pid}/root{run_dir.control}"):
         return None
-    sockets = wrapped.held_sockets(pid)
-    if holds_lock:  # a switch that is starting has no control socket either, but has not bound one
+    sockets = wrapped.sockets_of(pid)
+    if has_lock:  # a switch that is starting has no control socket either, but has not bound one
         bound = (path for inode, path in proc_net.unix_paths().items() if inode in sockets)
         if run_dir.control not in bound or os.path.exists(f"/proc/{pid}/root{run_dir.control}"):
             return None
     ports = frozenset(port for inode, port in proc_net.tcp_listeners().items() if inode in sockets)
-    return UnreachableSwitch(pid, run_dir, ports, holds_lock)
+    return UnreachableSwitch(pid, run_dir, ports, has_lock)
 
 
 def _link_to_lock(pid: int) -> str | None:

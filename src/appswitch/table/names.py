@@ -3,7 +3,7 @@
 Most names mean the same everywhere: `TableDirectory` looks them up. `matches` also considers who asks, because a
 container's name may be scoped by its Compose project or namespace (`db.shop` for `db`), because some names are hidden
 from it (`containers/name_visibility.py`), and because a private claim is hidden from other users. A *claim* is a
-program's hold on a name and virtual IP.
+program's right to a name and virtual IP.
 """
 
 from collections.abc import Iterable, Iterator

@@ -1,7 +1,7 @@
 """Stores the compiled policy that is in force on this host, for all processes that make access decisions.
 
 A policy's *owners* are its [[owner]] entries, which reserve names for users and hosts. The virtual IPs that such names
-currently have are reserved too (*held*). A *generation* is a number that changes with the data that it covers.
+currently have are reserved too (*in use*). A *generation* is a number that changes with the data that it covers.
 """
 
 import os
@@ -31,7 +31,7 @@ CUT = "policy-cut"
 #: Keys of the database. "head" holds [transaction ID, title, default action, line of the default].
 _HEAD, _RULES = b"head", b"rules"
 #: "owners" holds [title, virtual range, entries]. The prefix precedes an address.
-_OWNERS, _HELD_PREFIX = b"owners", b"owners-held/"
+_OWNERS, _IN_USE_PREFIX = b"owners", b"owners-held/"
 _ADOPTED_FROM = b"adopted-from"
 _REFUSED_HOSTS = b"refused-hosts"
 
@@ -44,9 +44,9 @@ class PolicyTable:
         self._owners, self._owners_generation = NO_OWNERS, -1
         #: The last results of `_read_entries`, with the bytes that it parsed, and of `_read_owners`.
         self._packed_entries: bytes | None = None
-        self._entries = self._entries_with_held = NO_OWNERS
+        self._entries = self._entries_with_names = NO_OWNERS
         records.in_transaction[USERS] = storage.generations.all_changed
-        claims.on_settled = self._update_held
+        claims.on_settled = self._update_names_in_use
 
     def access(self) -> Access:
         """Return the current `Access`. It is cached until the policy or an input changes, so this takes 1 or 2 µs."""
@@ -125,12 +125,15 @@ class PolicyTable:
         return name if isinstance(name, str) else None
 
     def _read_owners(self, txn: Any) -> Owners:
-        """Return the owners. The same object is returned until the entries or the held addresses change."""
+        """Return the owners. The same object is returned until the entries or the addresses in use change."""
         entries = self._read_entries(txn)
-        held = self._read_held(txn) if entries else {}
-        if self._entries_with_held.entries is not entries.entries or self._entries_with_held.held != held:
-            self._entries_with_held = entries.with_held(held)
-        return self._entries_with_held
+        names_in_use = self._read_names_in_use(txn) if entries else {}
+        if (
+            self._entries_with_names.entries is not entries.entries
+            or self._entries_with_names.names_in_use != names_in_use
+        ):
+            self._entries_with_names = entries.with_names_in_use(names_in_use)
+        return self._entries_with_names
 
     def _put_owners(self, title: str, owners: Owners, txn: Any) -> bool:
         """Store the owners of the policy `title`. Return whether the entries changed."""
@@ -139,10 +142,10 @@ class PolicyTable:
         txn.put(_OWNERS, pack([title, str(owners.network), entries]), db=self.database)
         if before.entries == owners.entries:
             return False
-        for vip in self._read_held(txn):
-            txn.delete(_HELD_PREFIX + vip, db=self.database)
+        for vip in self._read_names_in_use(txn):
+            txn.delete(_IN_USE_PREFIX + vip, db=self.database)
         for vip in self._claims.all_vips(txn) if owners else ():
-            self._update_held(vip, self._claims.admitted(vip, txn), txn)
+            self._update_names_in_use(vip, self._claims.admitted(vip, txn), txn)
         return True
 
     def _read_entries(self, txn: Any) -> Owners:
@@ -155,12 +158,12 @@ class PolicyTable:
             self._packed_entries = packed
         return NO_OWNERS if packed is None else self._entries
 
-    def _read_held(self, txn: Any) -> dict[bytes, list[str]]:
+    def _read_names_in_use(self, txn: Any) -> dict[bytes, list[str]]:
         """Return the owned names that currently resolve to each address."""
-        stored = with_prefix(txn, self.database, _HELD_PREFIX)
-        return {key.removeprefix(_HELD_PREFIX): unpack(value) for key, value in stored}
+        stored = with_prefix(txn, self.database, _IN_USE_PREFIX)
+        return {key.removeprefix(_IN_USE_PREFIX): unpack(value) for key, value in stored}
 
-    def _update_held(self, vip: bytes, admitted: Sequence[Claim], txn: Any) -> None:
+    def _update_names_in_use(self, vip: bytes, admitted: Sequence[Claim], txn: Any) -> None:
         """Update the owned names of a virtual IP, after the programs that validly claim it have changed."""
         if not (owners := self._read_entries(txn)):
             return
@@ -168,8 +171,8 @@ class PolicyTable:
         for claim in admitted:
             user = self.claimant("" if claim.host == own_host else claim.host, claim.uid)
             parties.append(user._replace(name=claim.name, address=vip))
-        names = owners.names_to_hold(vip, parties)
+        names = owners.names_to_reserve(vip, parties)
         value = pack(names) if names else None
-        if value != txn.get(_HELD_PREFIX + vip, db=self.database):
-            put_or_delete(txn, self.database, _HELD_PREFIX + vip, value)
+        if value != txn.get(_IN_USE_PREFIX + vip, db=self.database):
+            put_or_delete(txn, self.database, _IN_USE_PREFIX + vip, value)
             self._generations.all_changed(txn)  # it also affects clients that have this address

@@ -298,7 +298,7 @@ class Network:
                 listener.listen()
             else:
                 listen_privately(listener, LOOPBACK, 0)
-                fin_filter.hold(listener.fileno())
+                fin_filter.attach(listener.fileno())
                 spec = spec._replace(argv=[*_WITH_NETLINK, *spec.argv], stdout=netlink.fileno())
             process = self._spawn(spec._replace(stdin=listener.fileno()))
             wait_until_ready(self._manager.run_dir, process, "start", has_check=False, timeout=_READY_TIMEOUT)

@@ -54,15 +54,15 @@ class CachedDecision(NamedTuple):
 class LocalhostUrls(Protocol):
     """Routes connections to localhost by the host in their request (`features/apps/worker/program_urls.py`)."""
 
-    def may_hold(self, program: TrappedProgram, port: int, own: Reach) -> bool:
-        """Return whether `must_hold` can be true for a connect with the route `own`."""
+    def may_retain(self, program: TrappedProgram, port: int, own: Reach) -> bool:
+        """Return whether `must_retain` can be true for a connect with the route `own`."""
 
-    def must_hold(
+    def must_retain(
         self, program: TrappedProgram, thread: int, destination: bytes, port: int, own: Decision | Translate
     ) -> bool:
         """Return whether this thread's connect must name its host first. `own` is its route as plain `localhost`."""
 
-    def hold(
+    def retain(
         self, program: TrappedProgram, delay_rule: str, fd: int, addresses: ConnectionAddresses, *, has_waited: bool
     ) -> None:
         """Keep a copy of the server's end until the request names a host. Its flow shows `delay_rule`, if any."""
@@ -119,7 +119,7 @@ class Decisions:
         if isinstance(decision, Reach) and self._leads_to_wrong_node(program, destination, port, decision):
             decision = Refuse(NO_LISTENER, service=decision.instances[0].label)
         urls = self.localhost_urls if is_loopback(destination) else None
-        may_be_url = urls is not None and isinstance(decision, Reach) and urls.may_hold(program, port, decision)
+        may_be_url = urls is not None and isinstance(decision, Reach) and urls.may_retain(program, port, decision)
         has_faults = self._table.has_faults()
         may_meet_fault = has_faults and self.fault_matcher.may_match(program.linked_caller, destination, port)
         if len(self._known) >= _MAX_DECISIONS:
@@ -204,7 +204,7 @@ class Decisions:
 class Rotation(NamedTuple):
     """The cached order for each round-robin turn, or None until it is known. Valid while all hosts respond.
 
-    `orders` is empty if they depend on more than the turn. `reach`, the routing decision, is held to keep its id().
+    `orders` is empty if they depend on more than the turn. `reach`, the routing decision, is stored to keep its id().
     """
 
     reach: Reach

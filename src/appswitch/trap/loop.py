@@ -94,7 +94,7 @@ class ListenerReactions:
     """Implements `worker.Reactions`: connects one worker's events to their handlers."""
 
     def __init__(self) -> None:
-        full_listeners = FullListeners(self._hold_if_full)
+        full_listeners = FullListeners(self._pause_if_full)
         self.arrivals = Arrivals(full_listeners)
         self.published = PublishedPorts(full_listeners)
         self.queue_ready = accept.resume
@@ -105,12 +105,12 @@ class ListenerReactions:
         self.handshake_escalated = remote.take_over
         self.placeholder_escalated = remote.take_over_placeholder
 
-    def _hold_if_full(self, worker: Worker, listener: Listener, is_full: bool) -> None:
-        """Hold a full listener's clients back, unless `--health-cut` is to close them: it finds only connected ones."""
+    def _pause_if_full(self, worker: Worker, listener: Listener, is_full: bool) -> None:
+        """Pause a full listener's ports, except under `--health-cut`, which can close only connected clients."""
         program = worker.programs.get(listener.row.program)
-        should_hold = is_full and not (program is not None and listener.row.port in program.cut_ports)
-        self.arrivals.hold_if_full(listener, should_hold)
-        self.published.hold_if_full(worker, listener.row, should_hold)
+        should_pause = is_full and not (program is not None and listener.row.port in program.cut_ports)
+        self.arrivals.pause_if_full(listener, should_pause)
+        self.published.pause_if_full(worker, listener.row, should_pause)
 
 
 class WorkerLoop:
@@ -130,7 +130,7 @@ class WorkerLoop:
         self._worker.listen_delays += [extension.delay_listen for extension in self._extensions]
         self._worker.listener_checks += [extension.is_program_listener for extension in self._extensions]
         self._monitor = HealthMonitor(self._worker, supervisor)
-        self._queue_export = QueueExport(self._worker, self._monitor.cancel_check, self._published.held)
+        self._queue_export = QueueExport(self._worker, self._monitor.cancel_check, self._published.retained)
         self._handler_search = HandlerSearch(self._worker, supervisor)
         self._parked_calls = ParkedCallWatch(self._worker.pending, self._set_receiving)
         self._is_receiving = True

@@ -115,7 +115,9 @@ class Listener:
     handle: int = 0  # the event loop's ID for a one-shot epoll watch, which wakes `waiting` when a client connects
     number: int = -1  # the descriptor number that identifies the watch to epoll; reserved so that no file reuses it
     armed: bool = False  # whether the watch will report the next connection
-    held: bool = False  # whether we keep the Unix listener open, at `number`, as a blocked accept() does natively
+    is_kept_open: bool = (
+        False  # whether we keep the Unix listener open, at `number`, as a blocked accept() does natively
+    )
     is_shared: bool = False  # whether we keep it open for processes that have the native socket (`shared_listeners`)
     is_stored_wrapped: bool = False  # whether the supervisor gets the native socket in a wrapper, which `lsof` skips
     defer_seconds: int = 0  # its TCP_DEFER_ACCEPT

@@ -130,7 +130,7 @@ class Reactions(Protocol):
         """Take over a connect to another host that the C extension (native/core/) started, but cannot finish."""
 
     def placeholder_escalated(self, worker: Worker, connect: CorePlaceholder, /) -> Background:
-        """Take over such a connect while its program holds a placeholder."""
+        """Take over such a connect while its program has a placeholder."""
 
 
 class Worker:
@@ -190,10 +190,10 @@ class Worker:
         self.table_waiters: Final = TableWaiters(self.events, self.table)  # connects that wait for a service to exist
         self.connecting: Final[dict[int, Connecting]] = {}  # by the cookie of the client's socket
         self.background: Final[dict[int, Background]] = {}  # by the cookie of the placeholder
-        #: For each connect that an injected fault holds, by cookie: the fault's ID, and the time of the release.
-        self.fault_holds: Final[dict[int, tuple[int, float]]] = {}
+        #: For each connect that an injected fault suspends, by cookie: the fault's ID, and the time of the release.
+        self.fault_suspensions: Final[dict[int, tuple[int, float]]] = {}
         #: Whether that includes the previous worker's. It does not after a crash.
-        self.has_inherited_holds = False
+        self.has_inherited_suspensions = False
         # Unfinished connects to other hosts: first those that the C extension runs, then those that Python runs.
         self.handshakes: Final = Handshakes(
             self.events, partial(sock_diag.tcp_connecting, self.diag), partial(reactions.handshake_escalated, self)

@@ -70,7 +70,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     their socket options     table/connections/option_sets.py
     records of calls         trap/generators/call_records.py
     a worker's open calls    trap/recovery/pending_installs.py
-    connects held by faults  trap/recovery/call_state.py, features/kernel/worker/programs.py
+    suspended connects       trap/recovery/call_state.py, features/kernel/worker/programs.py
     round-robin positions    trap/decisions.py
     touched socket options   trap/recovery/touched_log.py
     the relay's pins         relay/recovery/pins.py
@@ -80,8 +80,8 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     ID of the offload token  table/offload_token.py
     Landlock domains         trap/calls/landlock.py
     ports of hostnames       trap/addresses/hostname_ports.py
-    holds of host ports      linux/sockets/handshake_pause.py
-    holds of clients' FINs   linux/sockets/fin_filter.py
+    pauses of host ports     linux/sockets/handshake_pause.py
+    filters of clients' FINs linux/sockets/fin_filter.py
     counts of listeners      trap/listeners/user_counts.py
     links of deferring ports trap/listeners/listener_options.py
     deferred connections     trap/recovery/handover.py

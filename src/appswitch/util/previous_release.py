@@ -55,7 +55,7 @@ CHANGED_DEFAULTS = {"dns-forward": ("dns_forward", "all")}
 #: Without these in the reply to `register`, its `run` would leave a program's own Landlock rules unenforced.
 REGISTRATION_FLAGS = {"traps_landlock": True, "traps_rulesets": True}
 #: Its supervisor opens ports of localhost without `fin_filter`, so a worker adds that to those that it gets.
-HOLDS_ENDS = False
+FILTERS_FINS = False
 #: Its workers save a client of such a port without details.
 SAVED_CLIENT_DETAILS: list[object] = []
 #: The programs that it has started keep the clients of all users, even with an outside name or address.

@@ -52,7 +52,7 @@ def started_main(desk: Desk) -> Place:
 
 
 @contextmanager
-def held_copying(desk: Desk, place: Place, command: str) -> Iterator[None]:
+def blocked_copying(desk: Desk, place: Place, command: str) -> Iterator[None]:
     """Start a command that copies the main folder's data, and hold it in the middle of that, during the pause."""
     machine = desk.machine
     holder = f"/usr/bin/python3 {desk.sources}/lease_file.py {VOLUMES}/shop_log/_data/1"
@@ -204,7 +204,7 @@ def test_the_source_resumes_and_no_partial_volume_is_used_after_a_kill(desk, vic
         "all": f"kill -9 $(cat pid) {runner} {proxy}",
         "helper": "docker kill $(docker ps -qf name=appswitch-copier)",
     }
-    with held_copying(desk, fix, "appswitch app up -d --data-from shop"):
+    with blocked_copying(desk, fix, "appswitch app up -d --data-from shop"):
         fix.sh(kill[victim])
         if victim != "up":  # without that, the copying may go on
             desk.machine.until("! docker ps -a | grep -E 'Paused|copier'")
@@ -222,7 +222,7 @@ def test_progress_is_shown_and_two_copies_take_turns(desk):
     main = started_main(desk)
     fix, other, before = main.worktree(), main.worktree("other"), main.sh(in_db(LIST))
     since = time.time()
-    with held_copying(desk, fix, "COMPOSE_HTTP_TIMEOUT=5 appswitch app up -d --data-from shop"):
+    with blocked_copying(desk, fix, "COMPOSE_HTTP_TIMEOUT=5 appswitch app up -d --data-from shop"):
         in_background(other, "appswitch app up -d")
         desk.machine.until(f"grep 'waiting for another copy' {other.path}/output")
         desk.machine.until(f"test $(grep -c 'copied .* MB of .* MB into fix_data' {fix.path}/output) -ge 4")
@@ -235,7 +235,7 @@ def test_progress_is_shown_and_two_copies_take_turns(desk):
 def test_a_source_that_is_resumed_meanwhile_fails_the_copying(desk):
     main = started_main(desk)
     fix = main.worktree()
-    with held_copying(desk, fix, "appswitch app up -d --data-from shop"):
+    with blocked_copying(desk, fix, "appswitch app up -d --data-from shop"):
         main.sh("docker unpause db")
     code, output = result(fix)
     assert code == 1
@@ -255,7 +255,7 @@ def test_a_full_disk_leaves_no_volume_and_a_running_source(desk, moment):
             desk.machine.sh("mount -o remount,size=$(( $(df --output=used /run | tail -1) + 20000 ))k /run")
             output = fix.refusal("appswitch app up -d --data-from shop")
         else:
-            with held_copying(desk, fix, "appswitch app up -d --data-from shop"):
+            with blocked_copying(desk, fix, "appswitch app up -d --data-from shop"):
                 desk.machine.sh("mount -o remount,size=$(( $(df --output=used /run | tail -1) + 100 ))k /run")
             output = result(fix)[1]
         assert "the data of shop was not copied into fix_data, fix_log" in output
@@ -299,7 +299,7 @@ def test_postgresql_under_write_load_gives_a_consistent_database(desk):
     committed = int(main.sh(count))
 
     fix = main.worktree()
-    with held_copying(desk, fix, "appswitch app up -d --data-from shop"):  # between the two volumes
+    with blocked_copying(desk, fix, "appswitch app up -d --data-from shop"):  # between the two volumes
         desk.machine.until(f"test $(grep -c 'copied .* MB of' {fix.path}/output) -ge 2")
     assert result(fix)[0] == 0
     sums = " union ".join(

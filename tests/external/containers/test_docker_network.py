@@ -57,7 +57,7 @@ def test_clients_of_a_published_port_wait_for_a_stopped_server(docker: Machine, 
     workers = " ".join(str(row["pid"]) for row in docker.ask("status")["processes"] if row["role"].startswith("worker"))
     socks: list[socket.socket] = []
 
-    def is_new_client_held() -> bool:
+    def is_new_client_backlogged() -> bool:
         socks.append(sock := stack.enter_context(hosts[1].namespace.call(socket.socket)))
         sock.setblocking(False)
         assert sock.connect_ex((hosts[0].address, 7080)) == errno.EINPROGRESS
@@ -66,10 +66,10 @@ def test_clients_of_a_published_port_wait_for_a_stopped_server(docker: Machine, 
     with ExitStack() as stack:
         docker.sh(f"kill -STOP {workers}")  # so a crowd arrives before the port can hold it back
         try:
-            assert not any(is_new_client_held() for _ in range(300))
+            assert not any(is_new_client_backlogged() for _ in range(300))
         finally:
             docker.sh(f"kill -CONT {workers}")
-        wait_until(is_new_client_held, docker.logs)
+        wait_until(is_new_client_backlogged, docker.logs)
         docker.sh("docker unpause stopped")
         for sock in socks:
             sock.settimeout(DEADLINE)

@@ -264,7 +264,7 @@ def test_a_container_of_the_default_bridge_finds_the_aliases_of_a_network_that_i
 
 
 @pytest.mark.extended
-def test_wait_for_holds_a_connect_to_a_service_of_the_project(docker: Machine) -> None:
+def test_wait_for_parks_a_connect_to_a_service_of_the_project(docker: Machine) -> None:
     waits = "-l appswitch.wait-for=queue -l appswitch.wait-timeout=80"
     docker.sh(f"{RUN} -d --network back {service('shop', 'job')} {waits} {BOX}")
     docker.sh("docker exec shop-job-1 probe ask tcp queue 7 >waited &")

@@ -52,7 +52,7 @@ def test_the_only_copys_url_names_the_part_and_its_state(own_host, folder_on):
 
 
 @pytest.mark.extended
-def test_a_held_port_outlasts_the_switchs_processes_and_yields_to_a_program(own_host, folder_on):
+def test_a_reserved_port_outlasts_the_switchs_processes_and_yields_to_a_program(own_host, folder_on):
     shop = folder_on(own_host, "held", "web: SERVE 5000\ndb: SERVE 5432\n", "Procfile")
     shop.app("up", "-d")
     shop.app("down", "web")

@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.skipif(modes.MYSELF.uid != 0, reason
 #: On a busy machine, a normal connect must not count as slow, nor a client be examined again in the middle of a count.
 CONSTANTS = {
     "trap.other_hosts.core_placeholders.SLOW_AFTER": 2.0,
-    "trap.transports.remote.MAX_HOLD": 1.0,
+    "trap.transports.remote.MAX_PARK_TIME": 1.0,
     "trap.inspection.failover_clients._RECHECK_INTERVAL": 600.0,
 }
 BEGIN = "s, _ = begin_call(web, port); events(s)"
@@ -120,7 +120,7 @@ def test_the_real_socket_replaces_the_placeholder(lab, actor_on):
     assert {(flow["verdict"], flow["transport"]) for flow in flows} == {("allowed", "remote")}
 
 
-def test_a_client_that_never_asks_is_held_until_it_gets_the_real_socket(lab, actor_on):
+def test_a_client_that_never_asks_is_parked_until_it_gets_the_real_socket(lab, actor_on):
     client, port = lab.client(actor_on, first=BEGIN)
     in_epoll = "s = None; s = socket(); s.setblocking(False); poller.register(s, select.EPOLLOUT)\n"
     in_epoll += "s.connect_ex((web, port)); assert poller.poll(0) == [(s.fileno(), select.EPOLLOUT)]"
@@ -135,7 +135,7 @@ def test_a_client_that_never_asks_is_held_until_it_gets_the_real_socket(lab, act
 
 
 @pytest.mark.parametrize("ending", ["timeout", "signal"])
-def test_a_held_connect_continues_after_its_call_has_returned(lab, actor_on, ending):
+def test_a_parked_connect_continues_after_its_call_has_returned(lab, actor_on, ending):
     client, _ = lab.client(actor_on, first=BEGIN)
     client("import signal; _ = signal.signal(signal.SIGUSR1, lambda *_: None)")
     lab.far.namespace.drop("tcp flags syn")

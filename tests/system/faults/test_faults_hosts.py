@@ -85,7 +85,7 @@ def test_the_kernel_generator_leaves_faulted_connects_to_a_worker(lab, program_o
 
 
 @pytest.mark.extended
-def test_an_upgrade_leaves_each_held_connect_with_its_own_fault(lab, program_on):
+def test_an_upgrade_leaves_each_suspended_connect_with_its_own_fault(lab, program_on):
     need_hooks()
     host = lab[0]
     program_on(host, "queue")("serve(80)")
@@ -117,7 +117,7 @@ def test_a_health_command_meets_no_fault_under_the_kernel_generator(lab, program
 def test_connects_to_a_url_that_are_released_together_all_arrive(hosts, program_on, tmp_path):
     [host] = hosts(1)
     lowered = {
-        "features.apps.worker.program_urls.MAX_HELD": 2,
+        "features.apps.worker.program_urls.MAX_RETAINED": 2,
         "features.apps.worker.waiting_clients.MAX_READING": 2,
         "features.apps.worker.program_urls.TIMEOUT": 600,
     }

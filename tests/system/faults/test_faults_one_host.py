@@ -201,7 +201,7 @@ def test_a_fault_behind_an_older_one_gets_a_warning(host, web):
 
 
 @pytest.mark.slow
-def test_a_held_connect_meets_the_next_fault_when_its_own_ends(host, web):
+def test_a_suspended_connect_meets_the_next_fault_when_its_own_ends(host, web):
     older = [add(host, "db", "delay", delay=60), add(host, "db", "hang")]
     add(host, "db:80", "hang")
     web("sock, _ = begin_call(DB, 80)")

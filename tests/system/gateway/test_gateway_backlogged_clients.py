@@ -18,7 +18,7 @@ from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
 from system.generators.signalling import pause
 from system.hosts.by_hand import row_of
-from system.service.paused_ports import await_hold, is_held
+from system.service.paused_ports import await_pause, is_paused
 
 pytestmark = pytest.mark.slow
 
@@ -74,7 +74,7 @@ def is_connected(sock, timeout):
     return bool(select.select([], [sock], [], timeout)[1]) and not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
 
-def begin_held(client, name):
+def begin_backlogged(client, name):
     """Start the connects `waiting` and `given_up`, see that they are held back, and close the second."""
     client(f"address = getaddrinfo({name!r}, 80, type=SOCK_STREAM)[0][4][0]")
     client("waiting, given_up = (begin_call(address, 80)[0] for _ in range(2))")
@@ -110,7 +110,7 @@ def test_a_client_on_the_same_host(edge, server, actor_on, request, ip, options)
     full, client = server(edge.a, name, ip=ip), actor_on(edge.a, options=options)
     full(FILL)
     copied = edge.a.counters()["spliced"]
-    begin_held(client, name)
+    begin_backlogged(client, name)
     assert_only_one_arrives(full, client)
     assert edge.a.counters()["spliced"] == copied
 
@@ -123,14 +123,14 @@ def test_a_client_on_another_host(edge, server, actor_on):
         client("call('far', 80).close()")
         full("take(l)[0].close()")
     full(FILL)
-    await_hold(edge.a.role("worker-0"), row_of(edge.a, "far").real[1])
-    begin_held(client, "far")
+    await_pause(edge.a.role("worker-0"), row_of(edge.a, "far").real[1])
+    begin_backlogged(client, "far")
     assert_only_one_arrives(full, client)
 
 
 @pytest.mark.extended
 @pytest.mark.not_in("restart", reason="it observes the worker that `down` ends")
-def test_a_handshake_that_ends_while_its_port_is_held_gives_a_working_connection(edge, server, actor_on):
+def test_a_handshake_that_ends_while_its_port_is_paused_gives_a_working_connection(edge, server, actor_on):
     full, client = server(edge.a, "late"), actor_on(edge.g1)
     client("call('late', 80).close()")
     full("take(l)[0].close()")
@@ -139,7 +139,7 @@ def test_a_handshake_that_ends_while_its_port_is_held_gives_a_working_connection
     try:
         client("s = call('late', 80)")
         full(FILL)
-        await_hold(edge.a.role("worker-0"), port)
+        await_pause(edge.a.role("worker-0"), port)
     finally:
         edge.a.namespace.pass_all()
     wait_until(lambda: edge.a.namespace.do("ss", "-Htn", "state", "established", f"sport = {port}"), edge.a.describe)
@@ -155,7 +155,7 @@ def test_a_client_at_a_published_port(edge, server, outsider, address, port):
     place = f"[{address}]" if ":" in address else address
     full = server(edge.a, f"published-{port}", f"--expose={place}:{port}:80")
     full(FILL)
-    await_hold(edge.a.role("worker-0"), port)
+    await_pause(edge.a.role("worker-0"), port)
     waiting, given_up = (outsider(edge.a.namespace, (address, port)) for _ in range(2))
     assert not is_connected(waiting, PATIENCE)
     assert not is_connected(given_up, 0)
@@ -171,7 +171,7 @@ def test_a_client_at_a_published_port(edge, server, outsider, address, port):
 @pytest.mark.not_in("restart", reason="it observes the worker that `down` ends")
 def test_a_published_port_admits_clients_for_another_instance(edge, server, outsider):
     server(edge.a, "pool", "--expose=8003:80")(FILL)
-    await_hold(edge.a.role("worker-0"), 8003)
+    await_pause(edge.a.role("worker-0"), 8003)
     server(edge.a, "pool", "--expose=8003:80")("greet(l, 'hello')")
     sock = outsider(edge.a.namespace, ("127.0.0.1", 8003))
     sock.settimeout(DEADLINE)
@@ -184,7 +184,7 @@ def test_a_client_of_a_gateway_behind_one_that_waits(edge, server, outsider):
     full(FILL)
     wait_until(lambda: edge.g1.namespace.do("ss", "-Hltn", "sport = 8004"), edge.g1.describe)
     assert is_connected(outsider(edge.outside, ("10.78.0.1", 8004)), DEADLINE)
-    await_hold(edge.g1.role("gateway"), 8004)
+    await_pause(edge.g1.role("gateway"), 8004)
     waiting = outsider(edge.outside, ("10.78.0.1", 8004))
     assert not is_connected(waiting, PATIENCE)
     full("greet(l, 'hello')")
@@ -195,18 +195,18 @@ def test_a_client_of_a_gateway_behind_one_that_waits(edge, server, outsider):
 @pytest.mark.extended
 @pytest.mark.not_in("restart", reason="it replaces the worker itself")
 @pytest.mark.parametrize("signal_number", [signal.SIGTERM, signal.SIGKILL])
-def test_clients_stay_held_by_the_next_worker(edge, server, actor_on, signal_number):
+def test_clients_stay_backlogged_under_the_next_worker(edge, server, actor_on, signal_number):
     name = f"kept-{signal_number}"
     full, client = server(edge.a, name), actor_on(edge.a)
     full(FILL)
-    begin_held(client, name)
+    begin_backlogged(client, name)
     port = row_of(edge.a, name).real[1]
-    await_hold(edge.a.role("worker-0"), port)
+    await_pause(edge.a.role("worker-0"), port)
     replace_worker(edge.a, signal_number)
     assert not client(f"events(waiting, timeout={PATIENCE})")
-    await_hold(edge.a.role("worker-0"), port)
+    await_pause(edge.a.role("worker-0"), port)
     assert_only_one_arrives(full, client)
-    wait_until(lambda: not is_held(edge.a.role("worker-0"), port), lambda: "the port to admit clients")
+    wait_until(lambda: not is_paused(edge.a.role("worker-0"), port), lambda: "the port to admit clients")
 
 
 @pytest.mark.extended
@@ -215,7 +215,7 @@ def test_the_next_worker_releases_a_port_whose_queue_is_no_longer_full(edge, ser
     full = server(edge.a, "freed")
     full(FILL)
     port, worker = row_of(edge.a, "freed").real[1], edge.a.role("worker-0")
-    await_hold(worker, port)
+    await_pause(worker, port)
     try:
         pause(worker)
         with socket.socket(fileno=pidfd.copy_of(full.pid, full("l.fileno()"))) as listener:
@@ -231,7 +231,7 @@ def test_nginx_uses_its_backup_and_the_frozen_server_gets_no_request(edge, serve
     host, name = getattr(edge, place), f"frozen-for-{place}"
     full = server(edge.a, name)
     full(FILL)
-    await_hold(edge.a.role("worker-0"), row_of(edge.a, name).real[1])
+    await_pause(edge.a.role("worker-0"), row_of(edge.a, name).real[1])
     config = shutil.copy(Path(__file__).with_name("src") / "backup.conf", host.work)
     command = [need("nginx"), "-p", host.work, "-e", "stderr", "-c", config]
     nginx = host.run(command, name=f"proxy-{place}", options=[f"--link=frozen={name}"])
@@ -249,10 +249,10 @@ def test_nginx_uses_its_backup_and_the_frozen_server_gets_no_request(edge, serve
 
 @pytest.mark.security
 @pytest.mark.not_in("restart", reason="its set-up leaves clients waiting at a port that `down` closes")
-def test_a_new_policy_applies_to_a_held_client(edge, server, actor_on):
+def test_a_new_policy_applies_to_a_backlogged_client(edge, server, actor_on):
     full, client = server(edge.a, "ruled"), actor_on(edge.a, "guest")
     full(FILL)
-    begin_held(client, "ruled")
+    begin_backlogged(client, "ruled")
     apply(edge.a, "default = 'allow'\n" + rule("deny", "name = 'guest'", "name = 'ruled'"))
     full(MAKE_ROOM)
     assert client("events(waiting) and pending_error(waiting)") == "EACCES"

@@ -39,7 +39,7 @@ def lab_environment(tmp_path_factory):
         "gateway.limits.MAX_PENDING": PENDING,
         "features.apps.worker.waiting_clients.MAX_READING": CROWD,
         "features.apps.worker.waiting_clients.TIMEOUT": 10 * DEADLINE,
-        "features.apps.worker.program_urls.MAX_HELD": 4,
+        "features.apps.worker.program_urls.MAX_RETAINED": 4,
     }
     return environment_with(tmp_path_factory.mktemp("constants"), lowered)
 

@@ -13,7 +13,7 @@ from system.health.pools import await_states, taught
 from system.health.src.waiting import count_open
 from system.hosts.by_hand import row_of
 from system.kernel.using import need_hooks
-from system.service.paused_ports import is_held
+from system.service.paused_ports import is_paused
 
 WAITING = (Path(__file__).parent / "src/waiting.py").read_text()
 CHECK = ["--health-interval=0.5", "--health-failures=1", "--health-successes=1"]
@@ -32,11 +32,11 @@ def start_short_queue(actor_on, host, name, *options):
     return server
 
 
-def hang_until_held(server, host, port):
+def hang_until_paused(server, host, port):
     """Let a hanging server fill its own queue, in which no cut makes room, and wait until a real port is held."""
     server("server.hang(); own = [begin_call('127.0.0.1', 80) for _ in range(2)]")
     workers = [each["pid"] for each in host.ask("status")["processes"] if each["role"].startswith("worker")]
-    wait_until(lambda: any(is_held(pid, port) for pid in workers), host.describe)
+    wait_until(lambda: any(is_paused(pid, port) for pid in workers), host.describe)
 
 
 @pytest.mark.parametrize(
@@ -88,11 +88,11 @@ def test_no_client_keeps_waiting(pair, actor_on, request, check, server_options,
 
 @SLOW
 @pytest.mark.not_in("restart", reason="its set-up uses a real port, which a restart changes")
-def test_no_client_stays_held_back_by_a_full_queue(pair, actor_on):
+def test_no_client_stays_backlogged_by_a_full_queue(pair, actor_on):
     sick, client = start_short_queue(actor_on, pair[0], "crowded"), actor_on(pair[1])
     client(WAITING)
     await_states(pair[1], "crowded", "up")
-    hang_until_held(sick, pair[0], row_of(pair[0], "crowded").real[1])
+    hang_until_paused(sick, pair[0], row_of(pair[0], "crowded").real[1])
     client("waiting = [begin_call('crowded', 80)[0] for _ in range(40)]")
     assert not any(client("[events(sock, select.POLLOUT, 0) for sock in waiting]"))
 
@@ -102,10 +102,10 @@ def test_no_client_stays_held_back_by_a_full_queue(pair, actor_on):
 
 @SLOW
 @pytest.mark.not_in("restart", reason="its set-up makes a server unhealthy, which the setting awaits as healthy")
-def test_no_client_stays_held_back_at_a_published_port(pair, actor_on):
+def test_no_client_stays_backlogged_at_a_published_port(pair, actor_on):
     sick = start_short_queue(actor_on, pair[0], "published", "--expose=8080:80")
     await_states(pair[0], "published", "up")
-    hang_until_held(sick, pair[0], 8080)
+    hang_until_paused(sick, pair[0], 8080)
     with ExitStack() as stack:
         waiting = [stack.enter_context(pair[1].namespace.call(socket.socket)) for _ in range(20)]
         for sock in waiting:

@@ -48,7 +48,7 @@ CLIENTS = {
 }
 QUICK_CLIENTS = ("curl", "python3", "ruby")
 #: Seconds that replace the longest hold of a connect, so that the tests' slow machines do not exceed it.
-LONG_HOLD = 1.5
+LONG_PARK_TIME = 1.5
 
 
 class Lab:
@@ -115,9 +115,9 @@ def lab(appswitch_command, python):
 
 
 @pytest.fixture(scope="module")
-def holding_lab(appswitch_command, python, tmp_path_factory):
-    """Two hosts that hold a connect for LONG_HOLD. Each test sets the delay of their link."""
-    constants = {"peer.dialer.CONNECT_TIMEOUT": 30.0, "trap.transports.remote.MAX_HOLD": LONG_HOLD}
+def parking_lab(appswitch_command, python, tmp_path_factory):
+    """Two hosts that park a connect for LONG_PARK_TIME. Each test sets the delay of their link."""
+    constants = {"peer.dialer.CONNECT_TIMEOUT": 30.0, "trap.transports.remote.MAX_PARK_TIME": LONG_PARK_TIME}
     with new_lab(appswitch_command, python, environment_with(tmp_path_factory.mktemp("hold"), constants)) as lab:
         yield lab
 
@@ -203,8 +203,8 @@ def test_a_client_that_was_seen_to_ask_may_ask_late(lab):
 
 
 @pytest.mark.extended
-def test_on_a_lan_a_client_that_only_polls_is_not_copied(holding_lab):
-    lab = holding_lab
+def test_on_a_lan_a_client_that_only_polls_is_not_copied(parking_lab):
+    lab = parking_lab
     working, refusing = lab.service("working"), lab.service("refusing")
     spliced = lab.spliced()
     with slow_link(lab.near.namespace, 0.02):
@@ -215,20 +215,20 @@ def test_on_a_lan_a_client_that_only_polls_is_not_copied(holding_lab):
         assert lab.spliced() == spliced + 1
 
 
-def test_a_client_is_held_only_until_it_has_asked(holding_lab):
-    working, round_trip = holding_lab.service("working"), LONG_HOLD / 2
-    with slow_link(holding_lab.near.namespace, round_trip):
-        first, second = holding_lab.unknown_client(*[f"asks:{working}"] * 2)
+def test_a_client_is_parked_only_until_it_has_asked(parking_lab):
+    working, round_trip = parking_lab.service("working"), LONG_PARK_TIME / 2
+    with slow_link(parking_lab.near.namespace, round_trip):
+        first, second = parking_lab.unknown_client(*[f"asks:{working}"] * 2)
     assert second < round_trip <= first
 
 
 @pytest.mark.extended
-def test_a_burst_over_a_slow_link_is_not_held_one_by_one(holding_lab):
-    lab = holding_lab
+def test_a_burst_over_a_slow_link_is_not_parked_one_by_one(parking_lab):
+    lab = parking_lab
     working = lab.service("working")
-    with slow_link(lab.near.namespace, LONG_HOLD + 0.5):
+    with slow_link(lab.near.namespace, LONG_PARK_TIME + 0.5):
         output = lab.near.check([need("perl"), "burst.pl", VIP, str(working), "20"], status=0).stdout
-    assert sum(float(seconds) >= LONG_HOLD for seconds in output.split()) == MAX_SLOW_HANDSHAKES
+    assert sum(float(seconds) >= LONG_PARK_TIME for seconds in output.split()) == MAX_SLOW_HANDSHAKES
     with slow_link(lab.near.namespace, 0.02):  # one quick handshake restores the holds
         lab.unknown_client(f"asks:{working}")
         spliced = lab.spliced()

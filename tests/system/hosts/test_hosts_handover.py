@@ -35,14 +35,14 @@ def replace_worker(host):
     wait_until(lambda: host.role("worker-0") not in (0, worker), lambda: "another worker")
 
 
-def await_held(host, count):
+def await_retained(host, count):
     """Until the worker has this many connections of the other host, with nothing unread but their requests."""
 
-    def held():
+    def retained():
         lines = host.namespace.do("ss", "-Htnp", "state", "established").splitlines()
         return sum("appswitch-wrk" in line and int(line.split()[0]) <= len(b"request") for line in lines)
 
-    wait_until(lambda: held() == count, lambda: f"{count} connections in the worker, not {held()}")
+    wait_until(lambda: retained() == count, lambda: f"{count} connections in the worker, not {retained()}")
 
 
 def test_connections_whose_header_is_incomplete(lab, actor_on):
@@ -53,7 +53,7 @@ def test_connections_whose_header_is_incomplete(lab, actor_on):
         headers = [(caller.header(row), sent) for sent in (0, 30)]
         rests = {stack.enter_context(caller.send(row, header[:sent])): header[sent:] for header, sent in headers}
         for _ in range(2):
-            await_held(lab[0], 2)
+            await_retained(lab[0], 2)
             replace_worker(lab[0])
         for sock, rest in rests.items():
             sock.sendall(rest + b"request")
@@ -76,12 +76,12 @@ def test_connections_that_wait_for_queue_space(lab, actor_on, port):
         return sock
 
     with stopped(here.role("worker-0")):  # otherwise it would hold the second back
-        queued, held = send(), send()
-    with queued, held:
+        queued, retained = send(), send()
+    with queued, retained:
         server("events(l, select.POLLIN)")
-        await_held(here, 1)
+        await_retained(here, 1)
         replace_worker(here)
-        for sock in (queued, held):
+        for sock in (queued, retained):
             server(ECHO)
             assert fate(sock) == b"request"
 

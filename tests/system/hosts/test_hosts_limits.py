@@ -126,7 +126,10 @@ def test_a_worker_frees_the_programs_that_have_exited(hosts):
 @pytest.mark.extended
 def test_only_the_oldest_silent_connection_to_a_link_is_given_up(hosts, actor_on, tmp_path):
     [host] = hosts(1)
-    lowered = {"features.apps.worker.program_urls.MAX_HELD": 4, "features.apps.worker.waiting_clients.MAX_READING": 4}
+    lowered = {
+        "features.apps.worker.program_urls.MAX_RETAINED": 4,
+        "features.apps.worker.waiting_clients.MAX_READING": 4,
+    }
     host.up("--workers", "1", env=environment_with(tmp_path, lowered))
     site, client = actor_on(host, "site", options=["--open=8000:8000"]), actor_on(host, "client")
     for actor in (site, client):

@@ -15,7 +15,7 @@ pytestmark = pytest.mark.slow
 Start = Callable[..., Actor]
 
 
-def test_a_connect_is_held_until_its_service_comes(trio: Hosts, actor_on: Start) -> None:
+def test_a_connect_is_parked_until_its_service_comes(trio: Hosts, actor_on: Start) -> None:
     one, two, three = trio
     early = [
         actor_on(host, options=["--wait-for", wanted])

@@ -23,7 +23,7 @@ from support.released import Versions, use
 from system.generators.signalling import stopped, workers_of
 from system.kernel.using import KERNEL, need_hooks
 from system.policy.fixtures import DENY, OWN, ROOT, only
-from system.service.paused_ports import await_hold
+from system.service.paused_ports import await_pause
 
 pytestmark = pytest.mark.slow
 
@@ -81,7 +81,7 @@ def test_forbidden_requests_in_a_queue_are_never_served(switch, actor_on, worker
 
 @only(ROOT, OWN)
 @pytest.mark.not_in("restart", reason="it observes the worker that `down` ends")
-def test_a_cut_resets_the_client_that_a_published_port_holds(new_switch, actor_on):
+def test_a_cut_resets_the_client_that_a_published_port_retains(new_switch, actor_on):
     """The worker never retries here. A retry applies the new policy too, and could reset the client before the cut."""
     no_retries = {f"peer.backlog_waiters.{name}": 3600.0 for name in ("_FIRST_INTERVAL", "RETRY_INTERVAL")}
     switch, port = new_switch(), next(quiet_ports())
@@ -91,7 +91,7 @@ def test_a_cut_resets_the_client_that_a_published_port_holds(new_switch, actor_o
     with ExitStack() as stack:
         with stopped(worker):  # two of these clients fit into the server's queue, and the worker keeps the third
             clients = [stack.enter_context(socket.create_connection(("127.0.0.1", port), DEADLINE)) for _ in range(3)]
-        await_hold(worker, port)
+        await_pause(worker, port)
         assert cut(switch, DENY)["cut"] == 3
         for sock in clients:
             with pytest.raises(ConnectionResetError):

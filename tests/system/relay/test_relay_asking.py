@@ -28,7 +28,7 @@ from appswitch.relay.other_hosts.host_queries import (
     HostAnswer,
     RelayQueries,
 )
-from appswitch.relay.other_hosts.received_leases import HeldLeases
+from appswitch.relay.other_hosts.received_leases import ReceivedLeases
 from appswitch.relay.other_hosts.receiver_queries import ReceiverQueries
 from appswitch.relay.packets import packets
 from appswitch.relay.packets.packets import Packet, Reason
@@ -54,7 +54,7 @@ class Cluster:
         self.places = dict(PLACES)
         self.row_count = 0
         self.queries = RelayQueries(self.clock.timers, self, self, self)  # type: ignore[arg-type]
-        leases = HeldLeases(self.clock.timers.now, lambda relay, request: None)
+        leases = ReceivedLeases(self.clock.timers.now, lambda relay, request: None)
         self.asking = ReceiverQueries(self.queries, leases, self, self, self.on_result)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:

@@ -16,9 +16,9 @@ def reopened(pins: Pins, path: Path, capacity: int = 8) -> Pins:
 def test_remaining_pins_are_found_by_the_next_process(tmp_path: Path) -> None:
     pins = Pins(str(path := tmp_path / "pins"), 8)
     for key in (A, B, C):
-        pins.hold(key, ONE)
+        pins.use(key, ONE)
     pins.remove(B)
-    pins.hold(C, TWO)
+    pins.use(C, TWO)
     pins.release(C)
     pins = reopened(reopened(pins, path), path)
     assert list(map(pins.get, (A, B, C))) == [ONE, None, TWO]
@@ -27,12 +27,12 @@ def test_remaining_pins_are_found_by_the_next_process(tmp_path: Path) -> None:
 
 def test_churn_evicts_idle_pins_only_and_does_not_grow_the_file(tmp_path: Path) -> None:
     pins = Pins(str(path := tmp_path / "pins"), 2)
-    pins.hold(A, ONE)
-    pins.hold(B, ONE)
+    pins.use(A, ONE)
+    pins.use(B, ONE)
     pins.release(B)
     size = path.stat().st_size
     for number in range(100):
-        pins.hold(key := digest(b"%d" % number), TWO)
+        pins.use(key := digest(b"%d" % number), TWO)
         pins.release(key)
     pins = reopened(pins, path)
     assert (pins.get(A), pins.get(B), path.stat().st_size) == (ONE, None, size)
@@ -41,7 +41,7 @@ def test_churn_evicts_idle_pins_only_and_does_not_grow_the_file(tmp_path: Path) 
 
 def test_a_former_process_does_not_change_its_successors_file(tmp_path: Path) -> None:
     former = Pins(str(path := tmp_path / "pins"), 8)
-    former.hold(A, ONE)
+    former.use(A, ONE)
     pins = Pins(str(path), 8)
     former.remove(A)
     former.close()
@@ -52,5 +52,5 @@ def test_a_former_process_does_not_change_its_successors_file(tmp_path: Path) ->
 
 def test_pins_work_without_a_file(tmp_path: Path) -> None:
     pins = Pins(str(tmp_path / "missing/pins"), 8)
-    pins.hold(A, ONE)
+    pins.use(A, ONE)
     assert pins.get(A) == ONE

@@ -20,7 +20,7 @@ from system.service.acting import Actor, start_actor
 from system.service.exposing import bind, come, listening, one_mode, port, published, refused, until_free
 from system.service.killing import kill, status
 from system.service.loads import roles
-from system.service.paused_ports import is_held
+from system.service.paused_ports import is_paused
 
 __all__ = ["port"]
 
@@ -191,7 +191,7 @@ def test_a_full_queue_is_the_kernel_s_to_fill(shared: Switch, actor: Start, port
         client.sendall(bytes([number]))
     assert server("[take(l)[0].recv(1)[0] for _ in range(20)]") == list(range(20))
     # Those that have not been accepted when the listener goes are reset, as natively.
-    wait_until(lambda: not any(is_held(pid, port) for pid in workers_of(shared)), lambda: "an open port")
+    wait_until(lambda: not any(is_paused(pid, port) for pid in workers_of(shared)), lambda: "an open port")
     others = come_at_once(shared, port, 5)
     assert server("events(l, select.POLLIN)") == select.POLLIN
     server("l.close()")

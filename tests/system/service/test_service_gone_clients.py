@@ -213,9 +213,9 @@ def test_a_client_that_has_reset_does_not_count_as_the_next_user_of_its_port(por
 @NEEDS_USERS_OF_CLOSED_SOCKETS
 @pytest.mark.skipif(modes.MYSELF.uid != 0, reason="recent kernels let only root attach a filter")
 @pytest.mark.parametrize("is_corked", [False, True])
-def test_a_held_end_comes_with_the_release_but_never_before_the_data(port, is_corked):
+def test_a_dropped_fin_comes_when_the_filter_goes_but_never_before_the_data(port, is_corked):
     listener, server, clients = port
-    fin_filter.hold(listener.fileno())
+    fin_filter.attach(listener.fileno())
     with socket.create_connection(listener.getsockname()) as sock:
         client = server[0], sock.getsockname()[1]
         sock.sendall(b"first")

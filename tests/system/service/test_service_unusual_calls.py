@@ -91,7 +91,7 @@ def test_a_blocking_connect_waits_for_the_handshake_of_an_earlier_one(shared, ac
     assert program("s.getpeername()") == list(address)
 
 
-def test_a_held_connect_that_the_program_cancels_is_not_completed(shared, actor):
+def test_a_waiting_connect_that_the_program_cancels_is_not_completed(shared, actor):
     server, client = actor("held"), actor(options=["--trace=held.trace"])
     server("l = listen(80)")
     client("address = gethostbyname('held'), 80")
@@ -151,7 +151,7 @@ def test_a_random_port_is_not_one_that_a_bound_client_has(actor):
     assert program.errno("s.bind(('127.0.0.1', 0))") == "EADDRINUSE"
 
 
-def test_a_held_connect_may_be_half_closed_before_any_data(shared, actor):
+def test_a_waiting_connect_may_be_half_closed_before_any_data(shared, actor):
     server, client = actor("patient"), actor()
     server("l = listen(80)")
     injecting.add(shared, "patient:80", "delay", delay=0.001)

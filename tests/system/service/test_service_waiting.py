@@ -16,7 +16,7 @@ from system.service.acting import Actor, source
 Start = Callable[..., Actor]
 
 
-def held(client: Actor) -> bool:
+def is_waiting(client: Actor) -> bool:
     """A connect() is under way, which answers nothing."""
     wait_until(lambda: _connects(client.pid), lambda: f"a connect(): {client.program}")
     return client.still_busy(0.3)
@@ -41,10 +41,10 @@ def test_a_client_may_be_started_before_its_server(shared: Switch, actor: Start,
     name = "later-" + str(len(server))
     client = actor(options=["--wait-for", f"{name}:80"])
     client.begin(f"hear({name!r}, 80)")
-    assert held(client)
+    assert is_waiting(client)
     started = actor(name, **server)
     started("other = listen(81)")
-    assert held(client)
+    assert is_waiting(client)
     started("greet(listen(80), 'at last')")
     assert client.end() == "at last"
     assert client(f"hear({name!r}, 80)") == "at last"
@@ -67,19 +67,19 @@ def test_the_address_is_the_same_before_and_after(shared: Switch, actor: Start) 
 def test_any_port_of_a_name_may_be_waited_for(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "any-port"])
     client.begin("[hear('any-port', port) for port in (5001, 5002)]")
-    assert held(client)
+    assert is_waiting(client)
     server = actor("any-port")
     server("greet(listen(5001), 'one')")
-    assert held(client)
+    assert is_waiting(client)
     server("greet(listen(5002), 'two')")
     assert client.end() == ["one", "two"]
 
 
 @pytest.mark.slow
-def test_a_nonblocking_connect_is_held_too(shared: Switch, actor: Start) -> None:
+def test_a_nonblocking_connect_is_parked_too(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "held"])
     client.begin("s, code = begin_call(gethostbyname('held'), 80)")
-    assert held(client)
+    assert is_waiting(client)
     server = actor("held")
     server("l = listen(80)")
     assert client.end() is None
@@ -125,7 +125,7 @@ def test_one_may_wait_for_one_s_own_address(shared: Switch, actor: Start) -> Non
     """Programs of one virtual IP reach each other over loopback; so does the wait."""
     client = actor("front", ip="10.81.9.9", options=["--wait-for", "back:5432"])
     client.begin("hear('127.0.0.1', 5432)")
-    assert held(client)
+    assert is_waiting(client)
     back = actor("back", ip="10.81.9.9")
     back("greet(listen(5432, '127.0.0.1'), 'own')")
     assert client.end() == "own"
@@ -137,7 +137,7 @@ def test_a_signal_interrupts_the_call_but_not_the_connection_attempt(shared: Swi
     client = actor(options=["--wait-for", "struck", "--wait-for", "nobody", "--wait-timeout", "60"])
     client("import signal; signal.signal(signal.SIGUSR1, lambda *_: os.write(2, b'struck\\n'))")
     client.begin("hear('struck', 80)")
-    assert held(client)
+    assert is_waiting(client)
     for count in (1, 2):
         os.kill(client.pid, signal.SIGUSR1)
         wait_until(lambda: client.program.errors().count("struck") == count, lambda: f"signal {count}")  # noqa: B023
@@ -147,7 +147,7 @@ def test_a_signal_interrupts_the_call_but_not_the_connection_attempt(shared: Swi
     assert client.end() == "after all"
 
 
-def hold_a_parent(actor: Start, name: str) -> tuple[Actor, int, Actor]:
+def park_a_parent(actor: Start, name: str) -> tuple[Actor, int, Actor]:
     """Return a client that waits for `name`, the pid of its child, and the server, which does not listen yet.
 
     Like Node, the client handles both SIGTERM and SIGCHLD with SA_RESTART.
@@ -158,14 +158,14 @@ def hold_a_parent(actor: Start, name: str) -> tuple[Actor, int, Actor]:
         client(f"signal.signal({number}, lambda *_: None); signal.siginterrupt({number}, False)")
     child = client("child.pid")
     client.begin(f"s, code = begin_call(gethostbyname({name!r}), 80)")
-    assert held(client)
+    assert is_waiting(client)
     return client, child, actor(name)  # the server's start gives the switch time to receive the call
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", [signal.SIGKILL, signal.SIGINT], ids=["alone", "as by Ctrl-C"])
 def test_the_exit_of_a_child_is_no_request_to_exit(actor: Start, ending: int) -> None:
-    client, child, server = hold_a_parent(actor, f"after-child-{ending}")
+    client, child, server = park_a_parent(actor, f"after-child-{ending}")
     os.kill(child, ending)
     if ending == signal.SIGKILL:
         assert client.still_busy(1)
@@ -180,7 +180,7 @@ def test_an_interruption_without_a_handler_is_no_request_to_exit(actor: Start) -
     client = actor(options=["--wait-for", "never-up", "--restart-calls", "always"])
     client("import signal; signal.signal(signal.SIGTERM, lambda *_: None)")
     client.begin("begin_call(gethostbyname('never-up'), 80)[1]")
-    assert held(client)
+    assert is_waiting(client)
     os.kill(client.pid, signal.SIGWINCH)
     assert client.still_busy(1)
     os.kill(client.pid, signal.SIGTERM)
@@ -192,7 +192,7 @@ def test_an_interruption_without_a_handler_is_no_request_to_exit(actor: Start) -
 @pytest.mark.skipif(os.geteuid() != 0, reason="real-time scheduling needs root")
 def test_the_exit_of_a_child_is_remembered_until_its_parent_runs(actor: Start) -> None:
     """The test occupies the client's processor for longer than the interval of the switch's checks."""
-    client, child, server = hold_a_parent(actor, "busy-machine")
+    client, child, server = park_a_parent(actor, "busy-machine")
     processor = {max(os.sched_getaffinity(0))}
     os.sched_setaffinity(client.pid, processor)
 
@@ -219,7 +219,7 @@ def test_a_connect_with_a_timeout_succeeds_after_a_signal(actor: Start, transpor
     client = actor(options=["--wait-for", name, "--transport", transport])
     client("import signal; signal.signal(signal.SIGUSR1, lambda *_: os.write(2, b'handled'))")
     client.begin(f"create_connection(({name!r}, 80), timeout=60).recv(5).decode()")
-    assert held(client)
+    assert is_waiting(client)
     server = actor(name)  # this gives the switch time to receive the call
     os.kill(client.pid, signal.SIGUSR1)
     wait_until(lambda: "handled" in client.program.errors(), lambda: "the signal")
@@ -235,11 +235,11 @@ def test_a_call_that_a_signal_ended_may_be_made_again(shared: Switch, actor: Sta
     client("import signal; signal.signal(signal.SIGUSR1, lambda *_: None)")
     connect = "-libc.connect(s.fileno(), raw, 16) and errno.errorcode[ctypes.get_errno()]"
     client.begin(connect)
-    assert held(client)
+    assert is_waiting(client)
     os.kill(client.pid, signal.SIGUSR1)
     assert client.end() == "EINTR"
     client.begin(connect)
-    assert held(client)
+    assert is_waiting(client)
     server = actor("again")
     server("l = listen(80)")
     assert client.end() == 0
@@ -257,14 +257,14 @@ def test_a_call_that_a_signal_ended_may_be_made_again(shared: Switch, actor: Sta
         ("interrupting", "--generator=ptrace"),
     ],
 )
-def test_sigterm_ends_an_event_loop_that_is_held(
+def test_sigterm_ends_an_event_loop_that_is_parked(
     shared: Switch, actor: Start, python: str, loop: str, option: str
 ) -> None:
     options = ["--wait-for=absent", "--wait-timeout=1h", option]
     program = shared.run([python, "-c", source("event_loops"), loop], options=options)
     program.wait_output("connecting")
-    is_held = _is_parked if option == "--generator=ptrace" else _connects
-    wait_until(lambda: is_held(program.pid), lambda: f"a connect(): {program}")
+    has_call = _is_parked if option == "--generator=ptrace" else _connects
+    wait_until(lambda: has_call(program.pid), lambda: f"a connect(): {program}")
     actor()("outcome('localhost', 1)")  # this gives the switch time to receive the call
     program.send_signal(signal.SIGTERM)
     assert program.wait() == 0
@@ -305,7 +305,7 @@ def test_a_wait_in_the_background_ends_at_the_timeout_or_by_the_policy(shared: S
 def test_a_program_may_be_killed_while_it_waits(shared: Switch, actor: Start) -> None:
     client = actor(options=["--wait-for", "killed"])
     client.begin("hear('killed', 80)")
-    assert held(client)
+    assert is_waiting(client)
     client.close()
     server, other = actor("killed"), actor()
     server("greet(listen(80), 'well')")

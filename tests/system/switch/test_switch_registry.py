@@ -66,7 +66,7 @@ def test_a_long_command_line_is_shortened() -> None:
     assert sum(map(len, argv)) <= MAX_COMMAND_LENGTH + 1
 
 
-def test_a_name_is_held_from_the_claim_to_the_release() -> None:
+def test_a_name_is_taken_from_the_claim_to_the_release() -> None:
     registry = Registry(RANGE)
     first = claim(registry, name="web")
     with pytest.raises(Refusal, match="user 1000"):

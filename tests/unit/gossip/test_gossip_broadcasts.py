@@ -68,7 +68,7 @@ class Queue(RuleBasedStateMachine):
         assert self.queue.octets == sum(map(len, self.model)) <= MOST_OCTETS
         assert self.queue.has_fresh == any(not times for times, _ in self.model.values())
         for about in "ab":
-            assert self.queue.holds(about) == any(item[1] == about for item in self.model.values())
+            assert self.queue.has(about) == any(item[1] == about for item in self.model.values())
 
 
 TestQueue = Queue.TestCase

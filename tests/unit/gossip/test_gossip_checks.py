@@ -62,7 +62,7 @@ def test_a_cleared_queue_holds_nothing() -> None:
     queue = Broadcasts(9, 99)
     queue.add(b"news", "b")
     queue.clear()
-    assert (len(queue), queue.octets, queue.holds("b"), queue.has_fresh) == (0, 0, False, False)
+    assert (len(queue), queue.octets, queue.has("b"), queue.has_fresh) == (0, 0, False, False)
 
 
 @pytest.mark.parametrize(("version", "streams"), [(2, 0), (3, 1)])

@@ -121,7 +121,7 @@ def test_all_waiting_connects_are_resumed(monkeypatch):
     checks = [Mock(return_value=False) for _ in range(5)]
     for number, check in enumerate(checks):
         assert waiters.deadline_for_thread((number, ANY, 80), 0, 10) == 10
-        waiters.hold(number, b"")
+        waiters.remember(number, b"")
         waiters.add(check)
     waiters._poll()
     assert all(check.called for check in checks)

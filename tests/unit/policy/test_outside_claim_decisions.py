@@ -37,7 +37,7 @@ def test_an_assigned_address_counts_unless_its_whole_range_is_real(claim, networ
 
 def test_owning_a_name_does_not_excuse_its_chosen_address():
     claim = Claim("web", pack("192.0.2.53"), 1000)
-    owners = read(owner("name = 'web'", "user = 1000")).policy("policy").owners.with_held({claim.vip: ["web"]})
+    owners = read(owner("name = 'web'", "user = 1000")).policy("policy").owners.with_names_in_use({claim.vip: ["web"]})
     assert "resolver" in warning(claim, owners, OutsideFacts([claim.vip], (), lambda _: None), RANGE)
 
 

@@ -12,7 +12,7 @@ from appswitch.model.service import TCP, UDP, PeerEndpoint
 from appswitch.relay.other_hosts import granted_leases, received_leases
 from appswitch.relay.other_hosts.granted_leases import GrantedLeases
 from appswitch.relay.other_hosts.host_queries import RETRY_INTERVAL
-from appswitch.relay.other_hosts.received_leases import MIN_QUERIES, RENEWAL_INTERVAL, HeldLeases
+from appswitch.relay.other_hosts.received_leases import MIN_QUERIES, RENEWAL_INTERVAL, ReceivedLeases
 from appswitch.table.cluster.lease_expiries import LeaseExpiries
 from support.manual_clock import ManualClock
 
@@ -33,7 +33,7 @@ class Network:
         self.restart_server()
 
     def restart_client(self):
-        self.held = HeldLeases(lambda: self.clock.now, self.send)
+        self.received = ReceivedLeases(lambda: self.clock.now, self.send)
 
     def restart_server(self):
         self.clock = ManualClock(Timers, now=self.clock.now)
@@ -46,8 +46,8 @@ class Network:
         message = self.in_flight.pop(index)
         handler, sender = {
             LeaseStep.REQUEST: (self.granted.on_request, CLIENT),
-            LeaseStep.GRANT: (self.held.on_grant, SERVER),
-            LeaseStep.WITHDRAW: (self.held.on_withdrawal, SERVER),
+            LeaseStep.GRANT: (self.received.on_grant, SERVER),
+            LeaseStep.WITHDRAW: (self.received.on_withdrawal, SERVER),
             LeaseStep.RELEASE: (self.granted.on_release, CLIENT),
         }[message.step]
         handler(sender, message)
@@ -58,7 +58,7 @@ class Network:
         self.clock.advance(0)
 
     def asks(self, port=PORT, address=ANY):
-        return bool(self.held.to_ask(port, address, {"server": SERVER}))
+        return bool(self.received.to_ask(port, address, {"server": SERVER}))
 
     def request(self, port=PORT):
         for _ in range(MIN_QUERIES):
@@ -134,8 +134,8 @@ def test_a_lease_covers_one_port_protocol_address_and_relay(network):
     assert network.asks(SECOND_PORT)
     assert network.asks(PORT._replace(proto=UDP))
     assert network.asks(address=LOOPBACK6)
-    assert network.held.to_ask(PORT, ANY, {"server": SERVER, "new": STRANGER}) == {"new": STRANGER}
-    assert network.held.to_ask(PORT, ANY, {"server": STRANGER}) == {"server": STRANGER}
+    assert network.received.to_ask(PORT, ANY, {"server": SERVER, "new": STRANGER}) == {"new": STRANGER}
+    assert network.received.to_ask(PORT, ANY, {"server": STRANGER}) == {"server": STRANGER}
 
 
 def test_a_withdrawal_is_repeated_until_its_holder_confirms_it(network):
@@ -152,9 +152,9 @@ def test_a_withdrawal_is_repeated_until_its_holder_confirms_it(network):
 
 def test_a_host_grants_only_for_itself(network):
     network.request()
-    network.held.on_grant(STRANGER, network.in_flight.pop()._replace(step=LeaseStep.GRANT))
+    network.received.on_grant(STRANGER, network.in_flight.pop()._replace(step=LeaseStep.GRANT))
     relays = {"server": SERVER, "stranger": STRANGER}
-    assert network.held.to_ask(PORT, ANY, relays) == relays
+    assert network.received.to_ask(PORT, ANY, relays) == relays
 
 
 def test_no_lease_is_granted_that_workers_cannot_learn_of(tmp_path):

@@ -69,7 +69,7 @@ def remember_choices(copy: Copy, change: CopyChange) -> None:
 class StartRequest:
     """The request to a runner for one change. That of `app run` leaves a running copy as it is.
 
-    `after` is an open request of the same command, which holds the copy until this one does.
+    `after` is an open request of the same command, which sustains the copy until this one does.
     """
 
     def __init__(self, change: CopyChange, options: DeployOptions, *, after: StartRequest | None = None) -> None:

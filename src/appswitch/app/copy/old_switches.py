@@ -34,7 +34,7 @@ def free_run_dir(copies: UserCopies) -> None:
     if os.path.exists(run_dir.control):
         return
     for switch in _find([run_dir]):
-        if switch.holds_lock or os.path.exists(paths.membership_file(run_dir, os.environ, os.geteuid())):
+        if switch.has_lock or os.path.exists(paths.membership_file(run_dir, os.environ, os.geteuid())):
             _stop(switch, "no other can start beside it")
 
 

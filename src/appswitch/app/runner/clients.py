@@ -43,9 +43,9 @@ class CommandConnection:
         self._sent_status: wire.Message | None = None
         self._dropped = 0
         self.may_control = False  # the command is known not to be confined
-        self.holds = False  # the command keeps the application running
-        self.lingers = False  # its hold keeps a sandbox's runner even if no part is active
-        self.detaches = False  # the application stays up if the command is cut off while it holds it
+        self.sustains = False  # the command keeps the application running
+        self.lingers = False  # it sustains a sandbox's runner even if no part is active
+        self.detaches = False  # the application stays up if the command is cut off while it sustains it
         self.answered = 0  # the number of its completed requests
         self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
         self.received_fds: list[int] = []  # those of the request that is being handled, which are closed afterwards

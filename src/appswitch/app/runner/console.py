@@ -189,8 +189,8 @@ class Console:
 
     def _watch(self) -> None:
         """A slow terminal of `up` holds the job back, as it would natively. One of `attach` misses output instead."""
-        is_held_back = any(viewer.holds and viewer.is_behind for viewer in self.viewers)
-        events = (0 if is_held_back else select.EPOLLIN) | (select.EPOLLOUT if self._unsent else 0)
+        is_throttled = any(viewer.sustains and viewer.is_behind for viewer in self.viewers)
+        events = (0 if is_throttled else select.EPOLLIN) | (select.EPOLLOUT if self._unsent else 0)
         if events != self._events and not self._has_hung_up:
             self._events = events
             self._loop.change(self._master, events)
@@ -230,7 +230,7 @@ class Console:
         if not self.viewers and (answers := escapes.answers(output)):
             self.write(answers)
         for index, viewer in enumerate(reversed(self.viewers)):
-            if viewer.is_behind and not viewer.holds:
+            if viewer.is_behind and not viewer.sustains:
                 self._lagging.add(viewer)
             if viewer not in self._lagging:
                 viewer.send_output(escapes.without_requests(output) if index else output)

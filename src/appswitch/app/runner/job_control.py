@@ -125,7 +125,7 @@ class JobControl:
 
     def _on_interrupt(self, client: CommandConnection, presses: int) -> None:
         self._interrupts += presses
-        self._stops_copy = client.holds
+        self._stops_copy = client.sustains
         if self._has_stopped or self._interrupts > 2:
             self._kill()
         elif self._interrupts == 2:

@@ -68,7 +68,7 @@ class Screen:
         self._erased: dict[str, _ScreenRow] = {}  # the rows that are being redrawn, by their words
         self._rows_to_redraw = 0
         self._is_erasing = False  # no row has been written since the cursor moved up
-        self._held: list[_ScreenRow] = []  # redrawn rows, which are reported if no further frame follows
+        self._unreported: list[_ScreenRow] = []  # redrawn rows, which are reported if no further frame follows
         self._reported: deque[_ScreenRow] = deque(maxlen=MAX_LAST_LINES + ROWS)
         self._output: list[str] = []
         #: The rows and columns of the terminal.
@@ -82,12 +82,12 @@ class Screen:
 
     @property
     def has_unreported_text(self) -> bool:
-        return self._full_screen.has_changed if self._full_screen else bool(self._line or self._held)
+        return self._full_screen.has_changed if self._full_screen else bool(self._line or self._unreported)
 
     @property
     def is_animating(self) -> bool:
         """Whether the unreported text is a frame, which `flush` should report only once the program pauses."""
-        return self._is_redrawn or bool(self._held)
+        return self._is_redrawn or bool(self._unreported)
 
     def last_lines(self) -> tuple[str, ...]:
         """Return the end of the output, without empty lines and replaced frames."""
@@ -119,7 +119,7 @@ class Screen:
             has_returned = self._has_returned
             self._end_line()
             self._is_flushed, self._has_returned = True, has_returned
-        self._report_held()
+        self._report_redrawn()
         return self._take_output()
 
     def _take_output(self) -> list[str]:
@@ -151,7 +151,7 @@ class Screen:
 
     def _add_rows_at_once(self, lines: list[str], text: str) -> bool:
         """Add ordinary lines of `text`, as `_feed_line` would one by one. Return False if they need that."""
-        if self._held or self._rows_to_redraw or not lines or max(map(len, lines)) > MAX_LINE:
+        if self._unreported or self._rows_to_redraw or not lines or max(map(len, lines)) > MAX_LINE:
             return False
         if self._erased and any(_ScreenRow(line).words in self._erased for line in lines[: 3 * ROWS]):
             return False
@@ -248,7 +248,7 @@ class Screen:
             self._add_row(line)
         elif not self._is_flushed:
             self._rows.append(_ScreenRow(""))
-            is_meant = not (self._rows_to_redraw or self._held or (self._is_redrawn and not self._has_returned))
+            is_meant = not (self._rows_to_redraw or self._unreported or (self._is_redrawn and not self._has_returned))
             self._rows_to_redraw = max(0, self._rows_to_redraw - 1)
             if is_meant and self._empty_lines is not None:
                 self._empty_lines += 1
@@ -272,8 +272,8 @@ class Screen:
         for _ in range(min(count, len(self._rows))):
             row = self._rows.pop()
             self._rows_to_redraw += 1
-            if row in self._held:
-                self._held.remove(row)
+            if row in self._unreported:
+                self._unreported.remove(row)
             elif row.is_frame and row in self._reported:
                 self._reported.remove(row)
             if row.text:
@@ -287,17 +287,17 @@ class Screen:
         self._rows.append(row)
         row.previous = self._erased.pop(row.words, None) if self._erased else None
         if row.previous:
-            self._held.append(row)
+            self._unreported.append(row)
             return
-        self._report_held()
+        self._report_redrawn()
         if self._empty_lines and self._empty_lines <= _MAX_EMPTY_LINES:
             self._output += [""] * self._empty_lines
         self._output.append(text)
         self._reported.append(row)
         self._empty_lines = 0
 
-    def _report_held(self) -> None:
-        for row in self._held:
+    def _report_redrawn(self) -> None:
+        for row in self._unreported:
             assert row.previous is not None
             if not row.is_frame or row.text != row.previous.text:
                 self._output.append(row.text)
@@ -305,4 +305,4 @@ class Screen:
                 self._reported.remove(row.previous)
             self._reported.append(row)
             row.previous = None
-        self._held.clear()
+        self._unreported.clear()

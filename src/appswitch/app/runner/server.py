@@ -1,13 +1,13 @@
 """The main loop of an application's runner process: serves its socket, and decides when to exit.
 
-The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
+The application stops when no command *sustains* it any more. Requests are messages of `control.wire`:
     up       {plan, named_fields, start, restart, numbers, all_at_once, spares_others, env, distributed, follow, linger,
-             detach, docker, for_command, terminal}; applies the plan and holds the application, or is refused as `busy`
-             (`turns.py`)
+             detach, docker, for_command, terminal}; applies the plan and sustains the application, or is refused as
+             `busy` (`turns.py`)
     halt     {reason}; the deploy that this command has begun replaces no further instance
-    hold     holds the application without changing it
-    keep     keeps the application up even when no command holds it
-    release  ends the command's hold; so does closing the connection, which after `detach` means `keep`
+    hold     sustains the application without changing it
+    keep     keeps the application up even when no command sustains it
+    release  stops sustaining it; so does closing the connection, which after `detach` means `keep`
     down     {keys, timeout, is_default}; if keys is null, all parts stop and the runner exits; a part's own timeout
              replaces a default one
     input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
@@ -117,7 +117,7 @@ class _Server:
         self._job_control = JobControl(self._loop, self._runner, self._shut_down)
         self._run_commands = RunCommands(state.run_dir, plan.digest)
         self._clients = [CommandConnection(self._loop, first_client, self._on_request, self._on_close)]
-        self._clients[0].holds = self._clients[0].may_control = True
+        self._clients[0].sustains = self._clients[0].may_control = True
         self._is_started = self._is_kept = self._is_ending = False
         self._warning = ""
         self._saved: RunStatus | None = None
@@ -172,7 +172,7 @@ class _Server:
         runner = self._runner
         if runner.is_active or runner.is_dirty:
             return True
-        is_wanted = self._is_kept or any(client.holds and client.lingers for client in self._clients)
+        is_wanted = self._is_kept or any(client.sustains and client.lingers for client in self._clients)
         return is_wanted and not self._is_ending and (self._outlasts_parts() or self._run_commands.exist())
 
     def _admits_programs(self) -> bool:
@@ -282,7 +282,7 @@ class _Server:
             case {"op": "variables"}:
                 client.send_result(runner.last_shell)
             case {"op": "hold"}:
-                client.holds = client.lingers = True
+                client.sustains = client.lingers = True
                 self._expect_command(client)
             case {"op": "keep"}:
                 self._is_kept = True
@@ -320,7 +320,7 @@ class _Server:
         except RunnerBusy as busy:
             client.refuse(str(busy), is_busy=True)
             return
-        self._is_started = client.holds = True
+        self._is_started = client.sustains = True
         client.lingers = bool(message.get("linger"))
         client.detaches = bool(message.get("detach"))
         runner.distributed = bool(message.get("distributed"))
@@ -344,14 +344,14 @@ class _Server:
         self._clients.remove(client)
         self._job_control.leave(client)
         self._turns.leave(self._sandboxed.pop(client, client))
-        self._is_kept |= client.holds and client.detaches
+        self._is_kept |= client.sustains and client.detaches
         self._release(client)
 
     def _release(self, client: CommandConnection) -> None:
-        held, client.holds = client.holds, False
-        if held and not self._is_kept and not any(other.holds for other in self._clients):
+        has_sustained, client.sustains = client.sustains, False
+        if has_sustained and not self._is_kept and not any(other.sustains for other in self._clients):
             self._shut_down(None)
-        self._runner.is_dirty |= held
+        self._runner.is_dirty |= has_sustained
 
     def _shut_down(self, timeout: float | None) -> None:
         self._is_ending = True

@@ -27,7 +27,7 @@ class UrlPorts:
         self._run_dir = run_dir
         self._report = report
         #: By a part's key, the ports that its processes have had. They last through its restarts.
-        self._held: dict[str, set[int]] = {}
+        self._remembered: dict[str, set[int]] = {}
         #: By the number of a command's program, whether each port tried could be opened.
         self._of_commands: dict[int, dict[int, bool]] = {}
         self._reported: list[PartPort] | None = []
@@ -39,7 +39,7 @@ class UrlPorts:
             self._report(key, instance.name, f"warning: port {port} is not open to browsers, because {problem}")
         opened = {port for port, is_open in instance.opened.items() if is_open}
         is_complete = ports and instance.state != status.STARTING and instance.part.instances == 1
-        self._held[key] = opened | (set() if is_complete else self._held.get(key, set()) - before.keys())
+        self._remembered[key] = opened | (set() if is_complete else self._remembered.get(key, set()) - before.keys())
         if instance.state != status.STARTING:
             for port in sorted(opened - before.keys()):
                 self._report(key, instance.name, f"also at {instance.url(port)}")
@@ -56,7 +56,7 @@ class UrlPorts:
         parts: dict[int, PartPort] = {}
         for instance in sorted(instances, key=lambda each: each.child is None):  # one that runs speaks for its part
             part, state = instance.part, instance.status().state
-            for port in (*part.opens, *self._held.get(part.key, ())):
+            for port in (*part.opens, *self._remembered.get(part.key, ())):
                 parts.setdefault(port, PartPort(port, part.host, part.key, state))
         if (ports := sorted(parts.values())) == self._reported:
             return

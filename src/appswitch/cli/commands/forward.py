@@ -138,7 +138,7 @@ def _with_user_check(job: Job) -> Job:
     """Admit only the forwarder's own user, and under sudo the user who typed it."""
     for fds in job.listeners:
         for fd in fds:
-            fin_filter.hold(fd)
+            fin_filter.attach(fd)
     sudo_uid = whole(os.environ.get("SUDO_UID", ""), 0, _MAX_UID)
     return job._replace(netlink=sock_diag.open_socket().detach(), other_users=() if sudo_uid is None else [sudo_uid])
 

@@ -26,7 +26,7 @@ def _own_homes() -> ProjectHomes:
 
 
 def _state(homes: ProjectHomes, record: HomeRecord) -> str:
-    if folder_use.is_held(homes.path_of(record)):
+    if folder_use.is_marked(homes.path_of(record)):
         return _IN_USE
     return _GONE if project_homes.is_gone(record) else _IDLE
 

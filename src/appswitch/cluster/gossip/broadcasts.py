@@ -35,7 +35,7 @@ class Broadcasts:
     def __len__(self) -> int:
         return len(self._by_number)
 
-    def holds(self, about: str) -> bool:
+    def has(self, about: str) -> bool:
         return about in self._number_by_subject
 
     def add(self, message: bytes, about: str | None = None) -> int:

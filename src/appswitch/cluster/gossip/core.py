@@ -113,7 +113,7 @@ class Core:
     def has_announced_leave(self) -> bool:
         """Whether this member is leaving, and has finished broadcasting that (or has no peers left)."""
         roster = self._roster
-        return roster.leaving and (roster.live <= 1 or not self._outbox.broadcasts.holds("member " + roster.local.name))
+        return roster.leaving and (roster.live <= 1 or not self._outbox.broadcasts.has("member " + roster.local.name))
 
     # Timers
 

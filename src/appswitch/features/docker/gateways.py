@@ -114,7 +114,7 @@ class CopyGateways:
             self._is_needed.wait()
             time.sleep(_POLL_INTERVAL)
             with self._lock:
-                for route in [each for each, held in self._open.items() if held.doorway.has_exited()]:
+                for route in [each for each, opened in self._open.items() if opened.doorway.has_exited()]:
                     self._close(route)
                 for route in set(self._routes) - self._failed:
                     try:
@@ -168,29 +168,29 @@ class CopyGateways:
             self._failed.remove(route)
 
     def _close(self, route: GatewayRoute) -> None:
-        held = self._open.pop(route)
-        for place in held.places:
+        opened = self._open.pop(route)
+        for place in opened.places:
             self._forwarding.close_gateway(place._replace(address=route.address))
-        held.doorway.close()
+        opened.doorway.close()
 
     def _update_listeners(self) -> None:
         if not self._open:
             return
         self._find_servers()
         own = {*self._ports.targets, *(Place("", port) for port in self.part_ports)}
-        for route, held in self._open.items():
-            wanted = own | (self._servers.difference(self._ports.reserved) if held.machine else set())
-            for place in held.places - wanted:
+        for route, opened in self._open.items():
+            wanted = own | (self._servers.difference(self._ports.reserved) if opened.machine else set())
+            for place in opened.places - wanted:
                 self._forwarding.close_gateway(place._replace(address=route.address))
-                held.places.remove(place)
-            for place in wanted - held.places:
-                if (fd := held.doorway.bind(place)) is not None:
-                    find_server = partial(self._server_at_doorway, route, held.machine, place)
+                opened.places.remove(place)
+            for place in wanted - opened.places:
+                if (fd := opened.doorway.bind(place)) is not None:
+                    find_server = partial(self._server_at_doorway, route, opened.machine, place)
                     self._forwarding.serve_gateway(place._replace(address=route.address), fd, find_server)
-                    held.places.add(place)
+                    opened.places.add(place)
 
     def _find_servers(self) -> None:
-        addresses = {held.machine for held in self._open.values()} - {""}
+        addresses = {opened.machine for opened in self._open.values()} - {""}
         seen = {place: inode for address in addresses for place, inode in self._machine.servers(address).items()}
         if seen != self._seen:
             with suppress(SwitchError):  # the next look tries again

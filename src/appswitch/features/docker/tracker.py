@@ -160,8 +160,8 @@ class Tracker:
         wanted = ports.moved_places(container)
 
         def rivals(keys: Collection[str]) -> dict[str, ports.Place]:
-            held = ((key, place) for key in keys for place in ports.requested_places(self._containers[key]))
-            return {key: place for key, place in held if key != container["Id"] and any(map(place.overlaps, wanted))}
+            taken = ((key, place) for key in keys for place in ports.requested_places(self._containers[key]))
+            return {key: place for key, place in taken if key != container["Id"] and any(map(place.overlaps, wanted))}
 
         if running := rivals([key for key, each in self._containers.items() if each["State"]["Running"]]):
             self._update(running)  # the event of a stop may still be on its way
@@ -221,8 +221,8 @@ class Tracker:
         clients = [key for key, each in self._containers.items() if _mounts(each, self._settings.socket)]
         self._runner.report(rows, {route.address for route in routes}, clients)
         anywhere = {place._replace(address=""): target for place, target in targets.items()}
-        held = {place._replace(address="") for place in reserved}
-        self.gateways.update(routes, CopyPorts(set(self._containers), anywhere, held))
+        taken = {place._replace(address="") for place in reserved}
+        self.gateways.update(routes, CopyPorts(set(self._containers), anywhere, taken))
 
     def _routes(self) -> dict[str, GatewayRoute]:
         """Return the route of each container that runs or starts, if it has one."""

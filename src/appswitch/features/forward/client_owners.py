@@ -23,7 +23,7 @@ class ClientOwners:
         self.thread.start()
 
     def find(self, fd: int, client: Endpoint, server: Endpoint) -> int | None:
-        """Return the uid of an accepted client, or None if that is unknown. Either way, release its `fin_filter`."""
+        """Return the uid of an accepted client, or None if that is unknown. Either way, detach its `fin_filter`."""
         with self._lock:
             uid = self._clients.user(fd, client, server)
             self._clients.release(fd, client, server)

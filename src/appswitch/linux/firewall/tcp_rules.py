@@ -113,7 +113,7 @@ def may_act(chains: Iterable[Chain], connection: OutgoingConnection) -> bool:
 def _chain_may_act(chain: Chain, connection: OutgoingConnection | None) -> bool:
     known = _known_bytes(chain, connection)
     for rule in chain.rules:
-        results = [_holds(comparison, known) for comparison in rule.comparisons]
+        results = [_is_met(comparison, known) for comparison in rule.comparisons]
         if rule.accepts and all(results):
             return False
         if not rule.accepts and False not in results:
@@ -136,7 +136,7 @@ def _known_bytes(chain: Chain, connection: OutgoingConnection | None) -> list[tu
     return known
 
 
-def _holds(comparison: PacketTest, known: list[tuple[str, int, bytes]]) -> bool | None:
+def _is_met(comparison: PacketTest, known: list[tuple[str, int, bytes]]) -> bool | None:
     """Return None if the result is unknown."""
     for place, offset, data in known:
         start = comparison.offset - offset

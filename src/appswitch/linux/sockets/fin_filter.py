@@ -1,7 +1,7 @@
-"""Makes the connections of a TCP listener ignore their clients' FIN, until each is released.
+"""Makes the connections of a TCP listener ignore their clients' FIN, until the filter is detached.
 
 The kernel forgets the user of a closed socket when its FIN is acknowledged. So a server that checks its clients' users
-holds the FIN off with a socket filter, which the accepted sockets inherit. The client's kernel repeats it.
+drops the FIN with a socket filter, which the accepted sockets inherit. The client's kernel repeats it.
 
 Recent kernels let only root attach a filter to TCP, but anybody may detach one.
 """
@@ -29,8 +29,8 @@ _FILTER = (
 )
 
 
-def hold(listener: int) -> None:
-    """Hold the FINs of a listener's future connections, if the kernel allows that and then shows their users."""
+def attach(listener: int) -> None:
+    """Drop the FINs of a listener's future connections, if the kernel allows that and then shows their users."""
     if not sock_diag.keeps_uid_after_close():
         return
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *instruction) for instruction in _FILTER))
@@ -38,7 +38,7 @@ def hold(listener: int) -> None:
         view(listener).setsockopt(SOL_SOCKET, SO_ATTACH_FILTER, struct.pack("HP", len(_FILTER), ctypes.addressof(code)))
 
 
-def release(fd: int) -> bool:
+def detach(fd: int) -> bool:
     """Let an accepted socket receive a FIN, and return whether it may have missed one."""
     sock = view(fd)
     try:

@@ -1,4 +1,4 @@
-"""Acts on sockets that other processes hold. This takes no privilege beyond the right to trace them."""
+"""Acts on the sockets of other processes. This takes no privilege beyond the right to trace them."""
 
 import os
 from collections.abc import Callable, Collection

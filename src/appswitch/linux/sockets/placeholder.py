@@ -1,6 +1,6 @@
 """A placeholder is a TCP socket that stays in SYN_SENT until we make it connect or fail.
 
-A program holds one while the switch makes the real connection. To poll(), send() and recv() it looks like any socket
+A program has one while the switch makes the real connection. To poll(), send() and recv() it looks like any socket
 with a connect() in progress. It connects to a loopback port that its *peer* socket has bound, and ignores the resulting
 reset, whose TTL is below the required maximum (IP_MINTTL, ip(7)). Later, a SYN from the peer completes a simultaneous
 open (RFC 9293, 3.5). A socket filter would work too, but recent kernels let only root attach one to TCP.

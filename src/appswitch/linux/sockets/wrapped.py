@@ -2,7 +2,7 @@
 
 People free a port by killing whatever those tools name. A *wrapper* is a Unix socket in whose queue the socket waits
 (SCM_RIGHTS, unix(7)). It can be duplicated and passed on, and the socket stays open for as long as the wrapper does.
-Its abstract address has the socket's inode, so that `held_sockets` can still tell who holds a port.
+Its abstract address has the socket's inode, so that `sockets_of` can still tell who holds a port.
 
 `copy_socket` and `unwrap` also take a plain socket, because the kernel may refuse a wrapper.
 """
@@ -55,7 +55,7 @@ def wrap(fd: int) -> None:
             os.dup2(wrapper, fd, inheritable=False)
 
 
-def held_sockets(pid: int) -> set[int]:
+def sockets_of(pid: int) -> set[int]:
     """Return the inodes of the sockets that a process of the switch holds, also in wrappers. Raises OSError."""
     inodes = set(procfs.sockets(pid).values())
     addresses = [address for inode, address in proc_net.unix_paths().items() if inode in inodes]

@@ -11,8 +11,8 @@ UserPort = tuple[int, int]
 #: The number of the program that each is forwarded to.
 Forwards = dict[UserPort, int]
 
-HELD_BY_APPLICATION = "one of your applications has it"
-HELD_BY_PROGRAM = "another of your programs has it"
+TAKEN_BY_APPLICATION = "one of your applications has it"
+TAKEN_BY_PROGRAM = "another of your programs has it"
 NOT_FOR_PARTS = "--forward is not for the programs of an application: use `appswitch app focus`"
 
 

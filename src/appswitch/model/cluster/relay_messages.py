@@ -34,7 +34,7 @@ class WhoLacks(NamedTuple):
 
 
 class WithdrawLeases(NamedTuple):
-    """Reports a port that has just opened. The relay answers when no other host holds a refusal lease for it."""
+    """Reports a port that has just opened. The relay answers when no other host has a refusal lease for it."""
 
     vip: bytes
     port: int

@@ -26,7 +26,7 @@ _DEFAULT_NETWORK = IPv4Network(DEFAULT_RANGE)
 #: The maximum number of characters of a value that a refusal quotes.
 _MAX_QUOTED = 80
 
-HeldNames = Mapping[bytes, Sequence[str]]
+NamesInUse = Mapping[bytes, Sequence[str]]
 """Maps each address to the owned names that currently resolve to it."""
 
 
@@ -61,7 +61,7 @@ class Owners:
 
     def __init__(self, entries: Sequence[Owner] = (), title: str = "", network: IPv4Network = _DEFAULT_NETWORK) -> None:
         self.entries, self.title, self.network = tuple(entries), title, network
-        self.held: HeldNames = {}
+        self.names_in_use: NamesInUse = {}
         self._grants_unknown = False
         self._exact: dict[str, list[Owner]] = {}
         self._patterns: list[tuple[str, Owner]] = []
@@ -82,10 +82,10 @@ class Owners:
     def __bool__(self) -> bool:
         return bool(self.entries)
 
-    def with_held(self, held: HeldNames) -> Owners:
+    def with_names_in_use(self, names_in_use: NamesInUse) -> Owners:
         """Return a copy that also reserves the current addresses of owned names, which a pattern cannot predict."""
         other = copy(self)
-        other.held = held
+        other.names_in_use = names_in_use
         return other
 
     def for_any_user(self) -> Owners:
@@ -97,7 +97,7 @@ class Owners:
         other._grants_unknown = True
         return other
 
-    def names_to_hold(self, address: bytes, claims: Iterable[Party]) -> list[str]:
+    def names_to_reserve(self, address: bytes, claims: Iterable[Party]) -> list[str]:
         """Return the owned names that reserve `address`, given the claims to it, earliest first.
 
         Only the first legitimate claimant counts. Otherwise two owners at one address would evict each other.
@@ -105,7 +105,7 @@ class Owners:
         owned = [
             (claim.name, (claim.host, claim.uid))
             for claim in claims
-            if claim.name and self._entries_for_name(claim.name) and self.with_held({}).refusal(claim) is None
+            if claim.name and self._entries_for_name(claim.name) and self.with_names_in_use({}).refusal(claim) is None
         ]
         names = {name for name, claimant in owned if claimant == owned[0][1]}
         return sorted(names.difference(self._derived.get(address, ())))
@@ -200,7 +200,7 @@ class Owners:
 
     def _address_refusal(self, party: Party, address: bytes) -> Verdict | None:
         covering = [entry for (first, last), entry in self._networks if first <= address <= last]
-        names = (*self._derived.get(address, ()), *self.held.get(address, ()))
+        names = (*self._derived.get(address, ()), *self.names_in_use.get(address, ()))
         if not (covering or names):
             return None
         subject = f"the address {unpack(address)}"

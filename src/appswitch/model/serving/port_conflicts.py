@@ -32,13 +32,15 @@ class PortBinding(NamedTuple):
     is_listening: bool
 
 
-def conflicts(new: PortBinding, held: PortBinding) -> bool:
-    """Return whether Linux would refuse `new` with EADDRINUSE because of `held`."""
-    if (new.protocol, new.port) != (held.protocol, held.port) or not (_covers(new, held) or _covers(held, new)):
+def conflicts(new: PortBinding, existing: PortBinding) -> bool:
+    """Return whether Linux would refuse `new` with EADDRINUSE because of `existing`."""
+    if (new.protocol, new.port) != (existing.protocol, existing.port) or not (
+        _covers(new, existing) or _covers(existing, new)
+    ):
         return False
-    if new.reuses_port and held.reuses_port:
+    if new.reuses_port and existing.reuses_port:
         return False
-    return not (new.reuses_address and held.reuses_address and not held.is_listening)
+    return not (new.reuses_address and existing.reuses_address and not existing.is_listening)
 
 
 def conflicts_across_hosts(identity: Identity, new: PortBinding, row: Service) -> bool:
@@ -54,7 +56,7 @@ def conflicts_across_hosts(identity: Identity, new: PortBinding, row: Service) -
     claimant = Claimant(app_tags.SHARES_PORTS not in own_tags, part)
     holder = Claimant(app_tags.SHARES_PORTS not in other_tags, row.part)
     may_share = app_tags.EXCLUSIVE_IN_CLUSTER not in own_tags | other_tags
-    held = PortBinding(
+    existing = PortBinding(
         port=row.port,
         protocol=row.proto,
         address=row.bound,
@@ -63,7 +65,7 @@ def conflicts_across_hosts(identity: Identity, new: PortBinding, row: Service) -
         reuses_port=may_share,
         is_listening=row.proto == TCP,
     )
-    return claimant.excludes(holder) and conflicts(new, held)
+    return claimant.excludes(holder) and conflicts(new, existing)
 
 
 def _covers(one: PortBinding, other: PortBinding) -> bool:

@@ -1,7 +1,7 @@
 """Grants refusal leases to other hosts, and withdraws them when a program opens the port.
 
 A withdrawal is repeated until each holder has confirmed it, or its lease has expired. A new relay process does not know
-who holds the previous one's leases, so it waits for those to expire.
+who has the previous one's leases, so it waits for those to expire.
 """
 
 from collections.abc import Callable
@@ -39,7 +39,7 @@ class _PortState:
 
 @dataclass(eq=False)
 class GrantedLeases:
-    """The leases that other hosts hold. `_is_closed` gets a request's port and address."""
+    """The leases that this host has granted to others. `_is_closed` gets a request's port and address."""
 
     _timers: Timers
     _expiries: LeaseExpiries

@@ -20,7 +20,7 @@ from appswitch.peer.header import datagram
 from appswitch.peer.header.datagram import Datagram
 from appswitch.relay.other_hosts.host_queries import QUERY_NUMBER, HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
-from appswitch.relay.other_hosts.received_leases import HeldLeases
+from appswitch.relay.other_hosts.received_leases import ReceivedLeases
 from appswitch.table import compiled
 from appswitch.table.store import Table
 
@@ -38,7 +38,7 @@ MAX_ROW_QUERY_HOSTS = 64
 @dataclass(eq=False)
 class ListenerQueries:
     _hosts: RelayQueries
-    _leases: HeldLeases
+    _leases: ReceivedLeases
     _table: Table
     _pending: int = 0
 

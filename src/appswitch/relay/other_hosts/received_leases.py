@@ -34,7 +34,7 @@ class _PortState:
     expiries: dict[bytes, float] = field(default_factory=dict)
 
 
-class HeldLeases:
+class ReceivedLeases:
     """The leases that other hosts have granted to this one. They end with the process."""
 
     def __init__(self, clock: Callable[[], float], send: Callable[[PeerEndpoint, LeaseMessage], None]) -> None:

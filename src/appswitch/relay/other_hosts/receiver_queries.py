@@ -17,7 +17,7 @@ from appswitch.model.service import UDP
 from appswitch.peer.header import datagram
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries, relays_for
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
-from appswitch.relay.other_hosts.received_leases import HeldLeases
+from appswitch.relay.other_hosts.received_leases import ReceivedLeases
 from appswitch.relay.packets.packets import Packet
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.bound_ports import MAX_ROWS
@@ -75,7 +75,7 @@ class ReceiverQueries:
     """Sends the queries about UDP. `_on_result` gets each with its result, even if its program has exited since."""
 
     _hosts: RelayQueries
-    _leases: HeldLeases
+    _leases: ReceivedLeases
     _table: Table
     _stats: Stats
     _on_result: Callable[[ReceiverQuery, HostAnswer], None]

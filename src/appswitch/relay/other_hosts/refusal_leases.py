@@ -13,7 +13,7 @@ from appswitch.model.service import TCP, UDP, PeerEndpoint
 from appswitch.peer.header.datagram import ASK, Datagram
 from appswitch.relay.other_hosts.granted_leases import GrantedLeases
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
-from appswitch.relay.other_hosts.received_leases import HeldLeases
+from appswitch.relay.other_hosts.received_leases import ReceivedLeases
 from appswitch.relay.other_hosts.remote_conversations import MAX_CANDIDATES
 from appswitch.relay.program import RelayProgram
 from appswitch.table.cluster.lease_expiries import LeaseExpiries
@@ -31,12 +31,12 @@ class RefusalLeases:
     _by_vip: Mapping[bytes, Sequence[RelayProgram]]
 
     def __post_init__(self) -> None:
-        self.held = HeldLeases(self._timers.now, self._send)
+        self.received = ReceivedLeases(self._timers.now, self._send)
         self.granted = GrantedLeases(self._timers, LeaseExpiries(self._table.directory), self._is_closed, self._send)
         self._handlers = {
             LeaseStep.REQUEST: self.granted.on_request,
-            LeaseStep.GRANT: self.held.on_grant,
-            LeaseStep.WITHDRAW: self.held.on_withdrawal,
+            LeaseStep.GRANT: self.received.on_grant,
+            LeaseStep.WITHDRAW: self.received.on_withdrawal,
             LeaseStep.RELEASE: self.granted.on_release,
         }
 

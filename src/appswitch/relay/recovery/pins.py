@@ -23,7 +23,7 @@ def digest(key: bytes) -> bytes:
 
 
 class Pins:
-    """The file of pins. A pin is idle while no conversation holds it; beyond `capacity`, the oldest idle one goes."""
+    """The file of pins. A pin is idle while no conversation uses it; beyond `capacity`, the oldest idle one goes."""
 
     def __init__(self, path: str, capacity: int) -> None:
         self._capacity, self._fd = capacity, -1
@@ -62,7 +62,7 @@ class Pins:
     def has_idle(self) -> bool:
         return bool(self._idle)
 
-    def hold(self, key: bytes, value: bytes = b"") -> None:
+    def use(self, key: bytes, value: bytes = b"") -> None:
         """Create or replace a pin, and mark it as in use."""
         if key in self._pins:
             self.remove(key)

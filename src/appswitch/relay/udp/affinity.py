@@ -37,7 +37,7 @@ class Affinity:
         if self.has_idle_pins() and self.replied_before(client, key):
             return  # this program is really the server, and sent first after a restart
         flow.pin = _pin_key(_CLIENT, client, key)
-        self._pins.hold(flow.pin, host_id(host) + program_of(instance).to_bytes(8))
+        self._pins.use(flow.pin, host_id(host) + program_of(instance).to_bytes(8))
 
     def pinned(self, client: RelayProgram, key: Key) -> PinnedInstance | None:
         """Return the instance chosen for this key, or None if the program is not the conversation's client."""
@@ -52,7 +52,7 @@ class Affinity:
     def pin_replies(self, flow: UdpFlow, server: RelayProgram, key: Key) -> None:
         """Record that the server's datagrams with this key are replies to a client on another host."""
         flow.pin = _pin_key(_SERVER, server, key)
-        self._pins.hold(flow.pin)
+        self._pins.use(flow.pin)
 
     def replied_before(self, server: RelayProgram, key: Key) -> bool:
         """Return whether this key carried replies under an earlier relay, and the client has sent nothing since."""

@@ -117,7 +117,7 @@ class UdpStack:
             self.flows,
             self._leases.granted,
             stats,
-            ListenerQueries(self._host_queries, self._leases.held, table).ask,
+            ListenerQueries(self._host_queries, self._leases.received, table).ask,
             self._on_ports,
             lambda program, sock: self.containers.on_bind(program, sock),
             owner_for,
@@ -208,7 +208,7 @@ class UdpStack:
         unlisted = UnlistedReceivers(
             table,
             self._host_queries,
-            self._leases.held,
+            self._leases.received,
             self._programs,
             receivers,
             flows,

@@ -12,7 +12,7 @@ from appswitch.model.service import program_of
 from appswitch.peer.header.datagram import DATA, DENIED
 from appswitch.relay.other_hosts.host_queries import HostAnswer, RelayQueries
 from appswitch.relay.other_hosts.peer_relays import RemotePeer
-from appswitch.relay.other_hosts.received_leases import HeldLeases
+from appswitch.relay.other_hosts.received_leases import ReceivedLeases
 from appswitch.relay.other_hosts.receiver_queries import ReceiverQueries, ReceiverQuery
 from appswitch.relay.other_hosts.remote_conversations import RemoteConversations, header_addresses
 from appswitch.relay.packets.packets import Packet, Reason
@@ -32,7 +32,7 @@ from appswitch.table.store import Table
 class UnlistedReceivers:
     _table: Table
     _host_queries: RelayQueries
-    _leases: HeldLeases
+    _leases: ReceivedLeases
     _programs: AttachedPrograms
     _receivers: Receivers
     _flows: FlowTable

@@ -80,7 +80,7 @@ class _FaultSweep:
         return {end.cookie: end for end in stored if (end.program, end.peer) in matching}
 
     def _visit(self, end: SocketRecord, sock: socket.socket) -> None:
-        """Close an open connection. One that is still connecting stays, because the fault itself may be holding it."""
+        """Close an open connection. One that is still connecting stays, because the fault may be suspending it."""
         if not cut_sockets.is_open(sock) or (sock.family != socket.AF_UNIX and is_connecting(sock)):
             return
         if self._fault.effect is None and self._table.faults.take([self._fault]) is None:

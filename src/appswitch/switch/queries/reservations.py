@@ -12,9 +12,9 @@ from appswitch.util import previous_release
 
 
 def reservations(_: View, table: Table) -> Row:
-    """Return the held reservations and the holds."""
+    """Return the vacant reservations and the holds."""
     members = table.members()
-    held = sorted(reservation for reservation, is_held in table.reservations.all().items() if is_held)
+    vacant = sorted(reservation for reservation, is_vacant in table.reservations.all().items() if is_vacant)
     rows: list[Row] = [
         {
             "name": reservation.name or None,
@@ -24,10 +24,10 @@ def reservations(_: View, table: Table) -> Row:
             "in_use": _is_in_use(table, reservation),
             "expires_in": None,
         }
-        for reservation in held
+        for reservation in vacant
     ]
     own_name = table.policy.host()
-    replaced = set(held)
+    replaced = set(vacant)
     rows += [
         {
             "name": hold.claim.name,

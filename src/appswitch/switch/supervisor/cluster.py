@@ -180,7 +180,7 @@ class Cluster:
     def join(self, client: ControlClient, request: JoinCluster) -> None:
         self._check_ready(client)
         self._join(ClusterSpec.from_request(request.cluster), rejoin=request.rejoin)
-        self._waiting.append(self._hold(client))
+        self._waiting.append(self._keep_waiting(client))
         if not self.phase.is_pending:
             self._finish(None)
 
@@ -196,7 +196,7 @@ class Cluster:
             raise SwitchError("this switch is not in a cluster")
         membership.remove(self.membership_path)
         self._begin_leaving(None, advice)
-        self._waiting.append(self._hold(client))
+        self._waiting.append(self._keep_waiting(client))
 
     def send_token(self, client: ControlClient, _: GetToken) -> None:
         self._check_owner(client)
@@ -237,7 +237,7 @@ class Cluster:
         if self.phase is not MembershipPhase.IDLE:
             raise SwitchError("the switch is joining or leaving a cluster: try again in a moment")
 
-    def _hold(self, client: ControlClient) -> ControlClient:
+    def _keep_waiting(self, client: ControlClient) -> ControlClient:
         """Exempt the client from the control socket's timeout until the router has answered."""
         self._control.release(client)
         client.busy = True
@@ -246,7 +246,7 @@ class Cluster:
     def _register_request(self, client: ControlClient) -> int:
         """Return the number for a request to the router whose reply goes to `client`."""
         number = next(self._number)
-        self._forwarded[number] = self._hold(client)
+        self._forwarded[number] = self._keep_waiting(client)
         return number
 
     def _join(self, spec: ClusterSpec, *, rejoin: bool) -> None:

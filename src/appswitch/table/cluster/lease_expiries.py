@@ -1,4 +1,4 @@
-"""A file that says until when other hosts may hold a refusal lease for a port (`model.cluster.refusal_lease`).
+"""A file that says until when other hosts may have a refusal lease for a port (`model.cluster.refusal_lease`).
 
 The relay writes it before it checks that a port is closed, and a worker reads it after it has opened one. So at least
 one of them notices the other. Ports are hashed into slots, and a collision only costs a worker a message to the relay.

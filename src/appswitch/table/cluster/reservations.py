@@ -1,7 +1,7 @@
 """Stores the reservations of a secure cluster, by address and by name. The router writes them.
 
-A reservation is written before the claim that it backs, so no reader ever finds neither. It is *held* once its host no
-longer has that claim. Readers that route ignore this flag: they only come here if they have found no claim.
+A reservation is written before the claim that it backs, so no reader ever finds neither. It is *vacant* once its host
+no longer has that claim. Readers that route ignore this flag: they only come here if they have found no claim.
 """
 
 from collections.abc import Mapping
@@ -31,7 +31,7 @@ class ReservationTable:
         self._database = storage.open(b"reservations")
 
     def at(self, address: bytes) -> Reservation | None:
-        """Return a reservation of this address, preferring one that is held, or else the one of its instance."""
+        """Return a reservation of this address, preferring one that is vacant, or else the one of its instance."""
         return next(iter(self._with_prefix(_ADDRESS + address) or self._with_prefix(_INSTANCE + address)), None)
 
     def keep_addresses(self, instance: InstanceAddresses, txn: Any) -> None:
@@ -61,7 +61,7 @@ class ReservationTable:
         return list(self._with_prefix(_NAME + _digest(name)))
 
     def all(self) -> dict[Reservation, bool]:
-        """Return all reservations, and whether each is held."""
+        """Return all reservations, and whether each is vacant."""
         return self._with_prefix(_ADDRESS)
 
     def addresses(self, txn: object) -> list[bytes]:
@@ -69,11 +69,11 @@ class ReservationTable:
         return [key[1:17] for key in keys]  # 16 bytes follow the prefix
 
     def write(self, changes: Mapping[Reservation, bool | None]) -> None:
-        """Set whether these reservations are held; None deletes one. Raises OSError if the disk is full."""
+        """Set whether these reservations are vacant; None deletes one. Raises OSError if the disk is full."""
         for batch in self._storage.batches(list(changes.items()), _BATCH_SIZE):
             with self._storage.transaction() as txn:
-                for reservation, is_held in batch:
-                    value = None if is_held is None else pack([*reservation, is_held])
+                for reservation, is_vacant in batch:
+                    value = None if is_vacant is None else pack([*reservation, is_vacant])
                     suffix = _digest(repr(reservation))
                     put_or_delete(txn, self._database, _ADDRESS + reservation.address + suffix, value)
                     if reservation.name:
@@ -86,7 +86,7 @@ class ReservationTable:
         with self._storage.begin() as txn:
             rows = [unpack(value) for _, value in with_prefix(txn, self._database, prefix)]
         rows.sort(key=lambda row: not row[-1])
-        return {Reservation(host, name, address): is_held for host, name, address, is_held in rows}
+        return {Reservation(host, name, address): is_vacant for host, name, address, is_vacant in rows}
 
 
 def _digest(text: str) -> bytes:

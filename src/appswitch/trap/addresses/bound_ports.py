@@ -61,7 +61,7 @@ def overlaps(sock: View, address: bytes, other: bytes) -> bool:
     return address == ANY and is_v6 and not sock.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY)
 
 
-def is_held_by_connections(program: TrappedProgram, sock: View, name: Name) -> bool:
+def is_used_by_connections(program: TrappedProgram, sock: View, name: Name) -> bool:
     """Return whether connections in the program's namespace use this address and port, and no socket is only bound.
 
     The copy of a closed listener (`visible_listeners`) counts as a connection, although it looks like a bound socket.

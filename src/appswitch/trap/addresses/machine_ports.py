@@ -66,7 +66,7 @@ class MachinePorts:
             return SWITCH
         if found.cookie not in self._holders:
             # Root's switch also holds sockets of other users, such as the backstop of a kernel generator's listener.
-            is_ours = os.geteuid() in (0, found.uid) and _is_held_by_switch(found.inode)
+            is_ours = os.geteuid() in (0, found.uid) and _belongs_to_switch(found.inode)
             is_ours = is_ours or self._is_program_listener(found.inode)
             self._holders[found.cookie] = SWITCH if is_ours else MACHINE
         return self._holders[found.cookie]
@@ -86,10 +86,10 @@ def _optional_places(table: Table) -> list[PublishedSocket]:
     return [place for copy in copies if copy.key in keys for place in copy.places]
 
 
-def _is_held_by_switch(inode: int) -> bool:
+def _belongs_to_switch(inode: int) -> bool:
     """Return whether the supervisor, which is our parent, or one of its children has this socket. Raises OSError."""
     supervisor = os.getppid()
-    if inode in wrapped.held_sockets(supervisor):  # while a worker restarts, only wrappers hold its ports
+    if inode in wrapped.sockets_of(supervisor):  # while a worker restarts, only wrappers hold its ports
         return True
     for pid in procfs.processes():
         with suppress(FileNotFoundError, ProcessLookupError, PermissionError):  # it has exited, or is another user's

@@ -85,17 +85,17 @@ class ReservedPorts:
             for resume in closing.waiters:
                 self._events.guard(resume)
 
-    def is_held(self, program: TrappedProgram, port: int) -> bool:
+    def is_reserved(self, program: TrappedProgram, port: int) -> bool:
         """Return whether the copy of a closed listener still holds this port of the program."""
         return bool(self._closing_at(program, port))
 
     def when_free(self, program: TrappedProgram, port: int, call: Call, resume: Callable[[], object]) -> None:
         """Resume a call once no copy of a closed listener holds this port. Usually that is immediately."""
-        if not (holding := self._closing_at(program, port)):
+        if not (at_port := self._closing_at(program, port)):
             resume()
             return
         waiting = self._pending.park(program, call)
-        holding[-1].waiters.append(lambda: waiting.resume(resume))
+        at_port[-1].waiters.append(lambda: waiting.resume(resume))
 
     def _closing_at(self, program: TrappedProgram, port: int) -> list[_Closing]:
         # A container's port may be held for a sibling that has exited. Waiting for a stranger's does no harm.

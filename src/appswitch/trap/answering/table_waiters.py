@@ -24,7 +24,7 @@ _MAX_ENTRIES = 1024
 
 
 class TableWaiters:
-    """The connects that wait for the table. `held` has their sockaddr by socket cookie, even after a signal."""
+    """The connects that wait for the table. `destinations` has each sockaddr by cookie, even after a signal."""
 
     def __init__(self, events: Events, table: Table) -> None:
         self._events, self._table = events, table
@@ -34,9 +34,9 @@ class TableWaiters:
         self._seen_version = -1
         self._armed = False
         self._deadlines = BoundedDict[Key, float](_MAX_ENTRIES)
-        self.held: Final = BoundedDict[int, bytes](_MAX_ENTRIES)
-        #: The programs and threads whose held call has got no answer. If one calls again, a signal has interrupted it.
-        #: Each has the children that were running before that signal.
+        self.destinations: Final = BoundedDict[int, bytes](_MAX_ENTRIES)
+        #: The programs and threads whose parked call has got no answer. If one calls again, a signal has interrupted
+        #: it. Each has the children that were running before that signal.
         self.unanswered: Final = BoundedDict[tuple[int, int], list[int]](_MAX_ENTRIES)
         #: Until when a thread that may have been asked to exit waits in the background, by program and thread.
         self.exiting_until: Final = BoundedDict[tuple[int, int], float](_MAX_ENTRIES)
@@ -48,8 +48,8 @@ class TableWaiters:
             deadline = self._deadlines[key] = now + seconds
         return deadline
 
-    def hold(self, cookie: int, raw: bytes) -> None:
-        self.held[cookie] = raw
+    def remember(self, cookie: int, raw: bytes) -> None:
+        self.destinations[cookie] = raw
 
     def add(self, check: Recheck) -> None:
         """Call `check` after each change of the table, for as long as it returns True."""
@@ -70,7 +70,7 @@ class TableWaiters:
 
     def forget(self, cookie: int, key: Key | None = None) -> None:
         """Forget a connect that was answered or restarted. With a `key`, also forget its thread's deadline."""
-        self.held.pop(cookie, None)
+        self.destinations.pop(cookie, None)
         if key is not None:
             self._deadlines.pop(key, None)
 

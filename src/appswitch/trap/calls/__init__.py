@@ -6,7 +6,7 @@ created in its own empty namespace. connect() and listen() replace it, and the o
 like the original. `or_nested` adds a second handler for sockets of namespaces that the program created itself.
 
 `listen` puts a Unix listener in the socket's place, and a row into the service table. `accept` takes the next
-connection from the kernel's queue of that listener. `wait_for` holds a connect() until its service exists
+connection from the kernel's queue of that listener. `wait_for` parks a connect() until its service exists
 (`--wait-for`), and `reconnect` answers a second connect() on the same socket. `disconnect` and `linger` abort a
 connection. `landlock` applies the rules for ports that a program has given itself. `io_uring` hands out rings.
 `restricting_options` fails the calls that would rely on a socket filter or a TCP signature.

@@ -113,7 +113,7 @@ def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, ConnectionAddresses] |
 def _dequeue_ready(worker: Worker, listener: Listener, sock: Borrowed) -> tuple[int, ConnectionAddresses] | None:
     """Like `dequeue`, but set aside the connections that TCP_DEFER_ACCEPT still keeps from the program."""
     while (dequeued := dequeue(worker, sock)) is not None:
-        if not (listener.defer_seconds and worker.deferred.hold_if_idle(listener.row, *dequeued)):
+        if not (listener.defer_seconds and worker.deferred.retain_if_idle(listener.row, *dequeued)):
             return dequeued
         os.close(dequeued[0])
         worker.backlog_waiters.wake_one(listener.cookie)
@@ -121,8 +121,8 @@ def _dequeue_ready(worker: Worker, listener: Listener, sock: Borrowed) -> tuple[
 
 
 def defer(worker: Worker, row: Service, server_fd: int, addresses: ConnectionAddresses) -> bool:
-    """Hold a copy of an established connection if its listener waits for data, and return whether so."""
-    return worker.deferred.takes(row) and worker.deferred.hold_if_idle(row, server_fd, addresses)
+    """Retain a copy of an established connection if its listener waits for data, and return whether so."""
+    return worker.deferred.takes(row) and worker.deferred.retain_if_idle(row, server_fd, addresses)
 
 
 def _accept(sock: Borrowed) -> int:

@@ -89,7 +89,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if port := int.from_bytes(raw[2:4], "big"):
             host_loopback.note_bind(worker, program, port)
             worker.listeners.drop_closed(program, port)
-            if (reserved := worker.listeners.reserved_ports).is_held(program, port):
+            if (reserved := worker.listeners.reserved_ports).is_reserved(program, port):
                 reserved.when_free(program, port, call, lambda: worker.handle(bind, program, call))
                 return
         elif raw == given and _leaves_port_open(program, sock, raw):
@@ -141,17 +141,17 @@ def _requested_binding(sock: Borrowed, raw: bytes) -> PortBinding | None:
 
 @contextmanager
 def claiming_port(
-    worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, sock: Borrowed, raw: bytes
+    worker: Worker, program: TrappedProgram, call: Call, installed: Borrowed, sock: Borrowed, raw: bytes
 ) -> Iterator[None]:
-    """Claim the port that the block binds `sock` to, for the program's socket `held`. Raises Failure(EADDRINUSE)."""
+    """Claim the port that the block binds `sock` to, for the `installed` socket. Raises Failure(EADDRINUSE)."""
     if (binding := _requested_binding(sock, raw)) is not None:
-        with worker.port_claims.claiming(program, call, held, binding):
+        with worker.port_claims.claiming(program, call, installed, binding):
             yield
         return
     yield
     if program.options.exclusive_ports:
         # The port has been chosen, and that cannot be undone if another program happens to have it too.
-        with suppress(Failure), worker.port_claims.claiming(program, call, held, binding_for(sock, name_of(sock))):
+        with suppress(Failure), worker.port_claims.claiming(program, call, installed, binding_for(sock, name_of(sock))):
             pass
 
 
@@ -163,7 +163,7 @@ def _is_only_left_over(worker: Worker, program: TrappedProgram, call: Call, sock
         return False  # the kernel has the error
     if worker.bound_clients.reserves(program, sock, name):
         raise Failure(errno.EINVAL if _is_bound(sock) else errno.EADDRINUSE)
-    return not sock.getsockopt(SOL_SOCKET, SO_REUSEADDR) and bound_ports.is_held_by_connections(program, sock, name)
+    return not sock.getsockopt(SOL_SOCKET, SO_REUSEADDR) and bound_ports.is_used_by_connections(program, sock, name)
 
 
 def _lacks_privilege(program: TrappedProgram, call: Call, sock: Borrowed, port: int) -> bool:
@@ -257,7 +257,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
 
 
 def _answer_udp_bind(worker: Worker, program: TrappedProgram, call: Call, cookie: int, port: int) -> None:
-    """Answer a successful bind() once no other host holds a refusal lease for the port."""
+    """Answer a successful bind() once no other host has a refusal lease for the port."""
     reply = partial(restarts.answer_bind, worker, program, call, cookie)
     if lease_barrier.delay(worker, program, call, ServicePort(program.identity.vip, port, UDP), reply):
         program.bound_unanswered.add(cookie)  # a signal may restart the call meanwhile

@@ -1,6 +1,6 @@
 """Handles a program's trapped connect(2): validates it as the kernel would, and passes it to `dispatch`.
 
-A connect for which the program waits (`--wait-for`) is held before that. A second connect() on a socket is in
+A connect for which the program waits (`--wait-for`) is parked before that. A second connect() on a socket is in
 `reconnect`.
 """
 
@@ -72,7 +72,7 @@ def _start(attempt: Attempt, raw: bytes, retry: Handler) -> None:
         _read_scope(attempt, destination, raw)
     if attempt.program.options.wait_for:
         destination = wait_for.wait_target(attempt.worker, attempt.program, destination, port)
-        if wait_for.hold(attempt, destination, port, raw, retry):
+        if wait_for.park_if_absent(attempt, destination, port, raw, retry):
             return
     attempt.handler = connect
     dispatch(attempt, destination, port)

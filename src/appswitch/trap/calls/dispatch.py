@@ -1,7 +1,7 @@
 """Takes every TCP connect of a program through the same steps, and passes it to a transport. Start at `dispatch`.
 
 A connect has one of two forms. An `Attempt` is a trapped call, during which the worker can replace the caller's socket.
-One that must wait is *detached*: it continues as a `DetachedConnect`, while the program holds a socket in SYN_SENT. The
+One that must wait is *detached*: it continues as a `DetachedConnect`, while the program has a socket in SYN_SENT. The
 connects that the kernel generator leaves to the worker are detached from the start.
 
 `model.routing.route` makes the decisions. A `Reach` leads to a service's instances, and a `GoOutside` to an address
@@ -51,9 +51,9 @@ lazy from appswitch.trap.transports.proxy import ProxyConnect
 class ConnectStage(Enum):
     """What a connect has behind it. A step that makes it wait applies only once."""
 
-    #: It has just begun, or the fault that held it has ended. Another fault may take it then.
+    #: It has just begun, or the fault that suspended it has ended. Another fault may take it then.
     NEW = auto()
-    #: An earlier worker has begun it. A fault may still be holding it, which is no new hit.
+    #: An earlier worker has begun it. A fault may still be suspending it, which is no new hit.
     RECOVERED = auto()
     #: It has waited out a fault's delay, or has passed the faults and then waited for a full accept queue.
     DELAYED = auto()
@@ -96,8 +96,8 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
     if isinstance(connect, Attempt):
         restricting_options.check_connect(connect, decision)
 
-    # 4. An injected fault may refuse the connect, or hold it. It takes none that is denied.
-    if _is_held_by_fault(connect, destination, port, stage):
+    # 4. An injected fault may refuse the connect, or suspend it. It takes none that is denied.
+    if _is_suspended_by_fault(connect, destination, port, stage):
         return
 
     # A forwarder's connect to the machine's localhost skips the next steps, which look for programs.
@@ -106,7 +106,7 @@ def dispatch(connect: Connect, destination: bytes, port: int, stage: ConnectStag
         return
 
     # 5. A connect to localhost may be for `NAME.localhost`. Its request chooses the server, and is judged then.
-    if is_loopback(destination) and _is_held_for_url(connect, destination, port, decision):
+    if is_loopback(destination) and _is_retained_for_url(connect, destination, port, decision):
         return
 
     # 6. If programs on other hosts have the address, one may have a listener that is too new for the table.
@@ -310,8 +310,8 @@ def _to_own_interface(connect: Connect, destination: bytes, port: int) -> Choice
     return Choice(destination, port, _among_own_listeners(connect, destination, port))
 
 
-def _is_held_by_fault(connect: Connect, destination: bytes, port: int, stage: ConnectStage) -> bool:
-    """Hold the connect and return True if a fault delays it or lets it hang. Raises Failure if one refuses it."""
+def _is_suspended_by_fault(connect: Connect, destination: bytes, port: int, stage: ConnectStage) -> bool:
+    """Suspend the connect and return True if a fault delays it or lets it hang. Raises Failure if one refuses it."""
     worker = connect.worker
     is_new = stage is ConnectStage.NEW
     if is_new and not worker.decisions.may_meet_fault(connect.program, destination, port):
@@ -319,21 +319,21 @@ def _is_held_by_fault(connect: Connect, destination: bytes, port: int, stage: Co
     if stage in (ConnectStage.DELAYED, ConnectStage.ASKED) or not worker.table.has_faults():
         return False
 
-    fault = faults.take(connect, destination, port) if is_new else faults.holding(connect, destination, port)
+    fault = faults.take(connect, destination, port) if is_new else faults.suspending(connect, destination, port)
     if fault is None:
         return False
-    if not fault.holds:
+    if not fault.suspends:
         if isinstance(connect, Attempt):
             connect.program.interruptions.on_injected_refusal(connect.call, connect.cookie)
             connect.program.failed_calls.follow(connect.call.tid)
         _fail(connect, destination, errno.ECONNREFUSED)
     detached = detach(connect, destination, port)
     again = partial(resume, detached, destination, port)
-    faults.hold(detached, fault, after_delay=partial(again, ConnectStage.DELAYED), after_fault=again)
+    faults.suspend(detached, fault, after_delay=partial(again, ConnectStage.DELAYED), after_fault=again)
     return True
 
 
-def _is_held_for_url(connect: Connect, destination: bytes, port: int, own: Decision | Translate) -> bool:
+def _is_retained_for_url(connect: Connect, destination: bytes, port: int, own: Decision | Translate) -> bool:
     """Complete the connect without a server and return True, if it may be for a URL. `own` is its route otherwise.
 
     While the program's own server has a full queue, the connect waits instead, as one to plain `localhost` must.
@@ -341,14 +341,14 @@ def _is_held_for_url(connect: Connect, destination: bytes, port: int, own: Decis
     worker = connect.worker
     program = connect.program
     urls = worker.decisions.localhost_urls
-    if urls is None or connect.is_established or not urls.must_hold(program, connect.thread, destination, port, own):
+    if urls is None or connect.is_established or not urls.must_retain(program, connect.thread, destination, port, own):
         return False
     own = worker.decide(program, destination, port)  # closed listeners have been removed
     if isinstance(own, Reach) and instances.wait_while_full(connect, own, port, reroute):
         return True
     likely = own.instances[0] if isinstance(own, Reach) else None
-    hold = partial(urls.hold, program, connect.delay_rule, has_waited=isinstance(connect, DetachedConnect))
-    tcp.connect_undecided(connect, destination, port, likely, hold)
+    retain = partial(urls.retain, program, connect.delay_rule, has_waited=isinstance(connect, DetachedConnect))
+    tcp.connect_undecided(connect, destination, port, likely, retain)
     return True
 
 

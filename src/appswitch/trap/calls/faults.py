@@ -1,7 +1,7 @@
 """Applies injected faults (`appswitch fault`) to TCP connects. A worker imports this module when it meets the first.
 
-A connect that hangs or is delayed becomes a `DetachedConnect`, so the program waits as it would for a slow network.
-The connects of a health command are exempt, so that they neither use up a fault nor count as its hits.
+A connect that hangs or is delayed is *suspended*. It becomes a `DetachedConnect`, so the program waits as it would for
+a slow network. The connects of a health command are exempt, so that they neither use up a fault nor count as its hits.
 They are exempt from `--cut` too.
 
 Under the kernel generator, connect() succeeds at once despite a fault. A refusal then arrives as a reset, and a hang or
@@ -51,40 +51,40 @@ def take(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
     return fault
 
 
-def holding(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
-    """Return the fault for which an earlier worker has held a pending connect. That is no new hit."""
+def suspending(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
+    """Return the fault for which an earlier worker has suspended a pending connect. That is no new hit."""
     worker = connect.worker
-    if not worker.has_inherited_holds:
-        return _probably_holding(connect, address, port)
-    fault_id, _ = worker.fault_holds.get(connect.cookie, (None, 0.0))
+    if not worker.has_inherited_suspensions:
+        return _probably_suspending(connect, address, port)
+    fault_id, _ = worker.fault_suspensions.get(connect.cookie, (None, 0.0))
     return next((fault for fault in worker.table.faults.all() if fault.id == fault_id), None)
 
 
-def _probably_holding(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
-    """Return the oldest matching fault that has held any connect."""
+def _probably_suspending(connect: Connect, address: bytes, port: int) -> InjectedFault | None:
+    """Return the oldest matching fault that has suspended any connect."""
     worker = connect.worker
     program = connect.program
     to = worker.decisions.fault_matcher.dialed(program.linked_caller, address, port, TCP)
     now = time.monotonic()
     for fault in worker.table.faults.all():
-        has_held = fault.holds and fault.taken and fault.is_in_force(now)
-        if has_held and fault.is_from(program.number, program.identity) and fault.to.matches(to):
+        has_suspended = fault.suspends and fault.taken and fault.is_in_force(now)
+        if has_suspended and fault.is_from(program.number, program.identity) and fault.to.matches(to):
             return fault
     return None
 
 
-def hold(
+def suspend(
     connect: DetachedConnect, fault: InjectedFault, after_delay: Callable[[], object], after_fault: Callable[[], object]
 ) -> None:
     """Call `after_delay` when the delay is over, or `after_fault` if the fault ends first."""
     worker = connect.worker
-    is_held = True
+    is_suspended = True
 
     def stop() -> None:
-        nonlocal is_held
-        is_held = False
+        nonlocal is_suspended
+        is_suspended = False
         timer.cancel()
-        worker.fault_holds.pop(connect.cookie, None)
+        worker.fault_suspensions.pop(connect.cookie, None)
         stop_watching()
         worker.table_waiters.recheck()
 
@@ -95,12 +95,12 @@ def hold(
             proceed()
 
     def check() -> bool:
-        if is_held and all(each.id != fault.id for each in worker.table.faults.in_force()):
+        if is_suspended and all(each.id != fault.id for each in worker.table.faults.in_force()):
             release(after_fault)
-        return is_held
+        return is_suspended
 
     until = time.monotonic() + fault.delay if fault.effect == faults.DELAY else fault.expires_at
-    _, until = worker.fault_holds.setdefault(connect.cookie, (fault.id, until))  # an earlier worker's time stands
+    _, until = worker.fault_suspensions.setdefault(connect.cookie, (fault.id, until))  # an earlier worker's time stands
     timer = Timer(worker.events, partial(release, after_delay if until < fault.expires_at else after_fault))
     timer.start_at(min(until, fault.expires_at))
     connect.abort = stop

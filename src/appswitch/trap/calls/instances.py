@@ -151,7 +151,7 @@ def _reserve(worker: Worker, row: Service) -> Slot:
 def _delivery(worker: Worker, client: TrappedProgram, row: Service, slot: Slot) -> Iterator[unix.Deliver]:
     """Yield the function that passes the server's socket to a reserved slot, and release an unused slot afterwards."""
     if slot is None:
-        yield lambda server_fd, addresses: worker.deferred.hold(row, os.dup(server_fd), addresses, client.number)
+        yield lambda server_fd, addresses: worker.deferred.retain(row, os.dup(server_fd), addresses, client.number)
     elif isinstance(slot, Listener):
         yield partial(deliver_established, worker, slot)
     else:

@@ -106,15 +106,15 @@ def backlog_of(call: Call) -> int:
 
 
 def _listen_again(
-    worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, existing: Listener, backlog: int
+    worker: Worker, program: TrappedProgram, call: Call, installed: Borrowed, existing: Listener, backlog: int
 ) -> None:
     """Replace a shut-down listener with a new one. TCP can listen again after shutdown(), but a Unix socket cannot."""
-    stopped_listeners.stop(worker, existing, held)
+    stopped_listeners.stop(worker, existing, installed)
     native = stopped_listeners.next_socket(worker, program, existing)
     try:
         worker.listeners.drop(existing)
         stopped_listeners.pass_options(program, existing, native)
-        _create_listener(worker, program, call, native, held, existing.family, backlog)
+        _create_listener(worker, program, call, native, installed, existing.family, backlog)
         if (successor := worker.listeners.replacement_for(cookie_of(native))) is not None:
             worker.listeners.mark_replacement(successor, existing.cookie)
             listener_options.persist(successor)
@@ -123,20 +123,20 @@ def _listen_again(
 
 
 def _create_listener(
-    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
+    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, installed: Borrowed, family: int, backlog: int
 ) -> None:
-    """Create the listener for the native socket `sock`. `held` is the socket that the program has, usually the same."""
+    """Create the listener for the native socket `sock`. `installed` is the program's socket, usually the same."""
     restricting_options.check_listen(worker, program, sock)
     device_binding.check(worker, program, sock)
     with worker.listeners.within_limit(program):
-        _replace_by_listener(worker, program, call, sock, held, family, backlog)
+        _replace_by_listener(worker, program, call, sock, installed, family, backlog)
 
 
 def _replace_by_listener(
-    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, held: Borrowed, family: int, backlog: int
+    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, installed: Borrowed, family: int, backlog: int
 ) -> None:
     number = as_int(call.a0)
-    is_single = program.has_no_duplicates(held.fileno())
+    is_single = program.has_no_duplicates(installed.fileno())
     address, port = name_of(sock)
     if port == 0:
         bind_ephemeral(worker, program, sock, sockaddr.encode(family, address, 0))
@@ -146,7 +146,7 @@ def _replace_by_listener(
     with closing(_socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as unix_listener:
         try:
             # Listen natively first, so that the kernel detects EADDRINUSE and EINVAL. Old connections do not count.
-            with worker.port_claims.claiming(program, call, held, binding, unix_listener), reusing_address(sock):
+            with worker.port_claims.claiming(program, call, installed, binding, unix_listener), reusing_address(sock):
                 listen_natively(sock, 1)
         except Failure as failure:
             if failure.errno != errno.EADDRINUSE or not worker.listeners.drop_closed(program, port):
@@ -177,16 +177,16 @@ def _replace_by_listener(
         try:
             listener.untrapped = listener_options.read_untrapped(unix_listener)
             device_binding.show_device(listener, unix_listener, sock.getsockopt(*device_binding.DEVICE_INDEX))
-            inode = os.fstat(held.fileno()).st_ino
-            other_holder = None if is_single else _other_holder(program, call, held, inode)
-            if other_holder is not None and held is sock:
+            inode = os.fstat(installed.fileno()).st_ino
+            other_holder = None if is_single else _other_holder(program, call, installed, inode)
+            if other_holder is not None and installed is sock:
                 shared_listeners.detach_original(listener)
             publish(worker, listener)
             is_urgent = program.options.forward or _is_visible(worker, listener)
             worker.listeners.watch_for_close(listener, unix_listener.fileno(), is_urgent=is_urgent)
             worker.listeners.shutdowns.add(program, listener, unix_listener.fileno())
             try:
-                program.exchange(call, number, held.fileno(), unix_listener.fileno(), is_single=is_single)
+                program.exchange(call, number, installed.fileno(), unix_listener.fileno(), is_single=is_single)
             except FileNotFoundError, ProcessLookupError:  # after a signal, the restarted call adopts the listener
                 other_holder = other_holder or Descriptor(*listener.holder)
             if other_holder is not None:
@@ -212,10 +212,10 @@ def _reply_when_listening(worker: Worker, program: TrappedProgram, call: Call, l
     listen_barrier.reply_when_reachable(worker, program, call, listener.row)
 
 
-def _other_holder(program: TrappedProgram, call: Call, held: Borrowed, inode: int) -> Descriptor | None:
+def _other_holder(program: TrappedProgram, call: Call, installed: Borrowed, inode: int) -> Descriptor | None:
     """Return a descriptor of the call's socket in another process, or None."""
     # A search of all processes is slow, and most servers listen right after their own bind().
-    if program.last_bound.get(call.tid) == cookie_of(held):
+    if program.last_bound.get(call.tid) == cookie_of(installed):
         return socket_descriptors.find_in_family(call.tid, as_int(call.a0), inode)
     return shared_listeners.find_holder(program, inode, except_pid=program.group(call.tid))
 

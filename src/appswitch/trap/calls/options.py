@@ -285,7 +285,7 @@ def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Answer SO_ERROR, with the kernel's value unless connect() is in the background, failing over, or waiting."""
     if call.tid in program.interruptions.errors and _repeat_error(worker, program, call):
         return
-    if worker.table_waiters.held and (raw := _interrupted_connect(worker, program, call)) is not None:
+    if worker.table_waiters.destinations and (raw := _interrupted_connect(worker, program, call)) is not None:
         _write_int(program, call, 0)
 
         def retry(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -382,7 +382,7 @@ def _write_int(program: TrappedProgram, call: Call, number: int) -> None:
 def _interrupted_connect(worker: Worker, program: TrappedProgram, call: Call) -> bytes | None:
     """Return the sockaddr of a `--wait-for` connect() that a signal interrupted, if any. As in Linux, it continues."""
     with program.socket_of(call) as sock:
-        return worker.table_waiters.held.get(cookie_of(sock))
+        return worker.table_waiters.destinations.get(cookie_of(sock))
 
 
 def _is_shut_down(program: TrappedProgram, call: Call) -> bool:

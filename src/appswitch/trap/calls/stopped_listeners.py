@@ -57,13 +57,15 @@ def can_be_connected() -> bool:
     return True  # the host has no loopback
 
 
-def restore_socket(worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, listener: Listener) -> None:
-    """Put a TCP socket in the place of the stopped listener `held`, so that the call can be handled anew."""
-    stop(worker, listener, held)
+def restore_socket(
+    worker: Worker, program: TrappedProgram, call: Call, installed: Borrowed, listener: Listener
+) -> None:
+    """Put a TCP socket in the place of the stopped listener `installed`, so that the call can be handled anew."""
+    stop(worker, listener, installed)
     sock = next_socket(worker, program, listener)
     try:
-        os.set_blocking(sock.fileno(), os.get_blocking(held.fileno()))
-        program.exchange(call, as_int(call.a0), held.fileno(), sock.fileno())
+        os.set_blocking(sock.fileno(), os.get_blocking(installed.fileno()))
+        program.exchange(call, as_int(call.a0), installed.fileno(), sock.fileno())
         program.former_listeners.add(cookie_of(sock))
         worker.listeners.drop(listener)
         pass_options(program, listener, sock)

@@ -56,7 +56,7 @@ def is_missing(worker: Worker, program: TrappedProgram, destination: bytes, port
     return not _is_up(worker, program, destination, port) and bool(_awaited_name(worker, program, destination, port))
 
 
-def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
+def park_if_absent(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
     """Make the connect wait and return True if its awaited service is missing. `raw` is its sockaddr.
 
     When the service is up, `retry` repeats a parked call.
@@ -71,7 +71,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     key = call.tid, destination, port
     deadline = worker.table_waiters.deadline_for_thread(key, time.monotonic(), program.options.wait_timeout)
     if not _must_return(attempt):
-        worker.table_waiters.hold(attempt.cookie, raw)
+        worker.table_waiters.remember(attempt.cookie, raw)
         _park(attempt, key, deadline, retry)
         return True
     worker.table_waiters.forget(attempt.cookie, key)
@@ -99,7 +99,7 @@ def _must_return(attempt: Attempt) -> bool:
 
 
 def _may_be_exiting(attempt: Attempt) -> bool:
-    """Return whether the caller has a pending request to exit, or one may have interrupted its last held call."""
+    """Return whether the caller has a pending request to exit, or one may have interrupted its last parked call."""
     waiters = attempt.worker.table_waiters
     call = attempt.call
     if exit_requests.is_pending(call.tid):
@@ -108,7 +108,7 @@ def _may_be_exiting(attempt: Attempt) -> bool:
         return False
     if exit_requests.is_explained_by(waiters.unanswered.pop(thread)):
         return False
-    if call.nr == NR.connect and attempt.cookie in waiters.held:
+    if call.nr == NR.connect and attempt.cookie in waiters.destinations:
         return exit_requests.is_possible(call.tid)
     # The program reads SO_ERROR instead of repeating the call. That will report success early, so be more certain.
     return exit_requests.is_likely(call.tid)

@@ -84,8 +84,8 @@ class Arrivals:
         self._queued: Counter[int] = Counter()
         #: The real ports whose listeners have had a full queue.
         self._crowded = WeakSet[Acceptor]()
-        #: The real ports whose queues may have sockets that are still held (`handshake_pause`).
-        self._recently_held = WeakSet[Acceptor]()
+        #: The real ports whose queues may have sockets that are still paused (`handshake_pause`).
+        self._recently_paused = WeakSet[Acceptor]()
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
 
@@ -102,30 +102,30 @@ class Arrivals:
         fd = listener.real_port_fd
         acceptor = Acceptor(worker.events, fd, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
         if worker.hosts.node.host:
-            if handshake_pause.is_held(fd) or handoff.poll_now(fd):  # it comes from another worker
-                self._set_held(listener, acceptor, False)
+            if handshake_pause.is_paused(fd) or handoff.poll_now(fd):  # it comes from another worker
+                self._set_paused(listener, acceptor, False)
             self._full_listeners.watch(worker, listener)
         return acceptor
 
-    def hold_if_full(self, listener: Listener, is_full: bool) -> None:
+    def pause_if_full(self, listener: Listener, is_full: bool) -> None:
         """Let a listener's real ports ignore new clients if its queue is full, and otherwise admit them."""
         if is_full:
             listener.full_at = time.monotonic()
         for acceptor in _acceptors(listener):
-            if is_full != handshake_pause.is_held(acceptor.fd):
-                self._set_held(listener, acceptor, is_full)
+            if is_full != handshake_pause.is_paused(acceptor.fd):
+                self._set_paused(listener, acceptor, is_full)
 
-    def _set_held(self, listener: Listener, acceptor: Acceptor, should_hold: bool) -> None:
-        handshake_pause.set_held(acceptor.fd, should_hold)
-        self._recently_held.add(acceptor)
+    def _set_paused(self, listener: Listener, acceptor: Acceptor, should_pause: bool) -> None:
+        handshake_pause.set_paused(acceptor.fd, should_pause)
+        self._recently_paused.add(acceptor)
         listener.admitted.clear()  # the C extension does not release the sockets that it accepts
 
-    def _may_have_held_sockets(self, listener: Listener) -> bool:
+    def _may_have_paused_sockets(self, listener: Listener) -> bool:
         """Return whether a socket that is accepted at one of the listener's real ports may need to be released."""
-        recent = [acceptor for acceptor in _acceptors(listener) if acceptor in self._recently_held]
-        if any(handshake_pause.is_held(acceptor.fd) or handoff.poll_now(acceptor.fd) for acceptor in recent):
+        recent = [acceptor for acceptor in _acceptors(listener) if acceptor in self._recently_paused]
+        if any(handshake_pause.is_paused(acceptor.fd) or handoff.poll_now(acceptor.fd) for acceptor in recent):
             return True
-        self._recently_held.difference_update(recent)
+        self._recently_paused.difference_update(recent)
         return False
 
     def take(self, worker: Worker, listener: Listener) -> None:
@@ -143,7 +143,7 @@ class Arrivals:
         self, worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int], received: bytes = b""
     ) -> None:
         """Take ownership of a connection, and read its header. `received` is what a previous worker has read of it."""
-        handshake_pause.release(sock.fileno())
+        handshake_pause.resume(sock.fileno())
         if worker.hosts.ring is None:
             _reject_unidentified(worker, listener, sock, address)
             return
@@ -181,7 +181,7 @@ class Arrivals:
         worker.flows.audit(verdict, client, 0, listener.row.label, (header.server, header.server_port))
         if singleton := app_tags.singleton_label(header.tags):
             singleton_mark.put(sock.fileno(), singleton)  # the C extension does not, so it must not admit this client
-        elif core.unavailable_reason() is None and not verdict.audit and not self._may_have_held_sockets(listener):
+        elif core.unavailable_reason() is None and not verdict.audit and not self._may_have_paused_sockets(listener):
             _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for `ss`, and for routing rules by user
@@ -216,7 +216,7 @@ class Arrivals:
             finally:
                 self._end_wait(listener)
 
-        worker.backlog_waiters.hold(full, sock.fileno(), addresses, retry)
+        worker.backlog_waiters.retain(full, sock.fileno(), addresses, retry)
         if listener.row.state != DOWN:
             self._full_listeners.check(worker, listener)
 

@@ -64,8 +64,8 @@ class PublishedPort:
     acceptor: Acceptor = field(init=False)
     programs: set[int] = field(default_factory=set)
     #: A connection that was accepted while every queue was full, and an instance that may get it, if possible ours.
-    held: AcceptedClient | None = None
-    held_for: tuple[Service, ConnectionAddresses] | None = None
+    retained: AcceptedClient | None = None
+    retained_for: tuple[Service, ConnectionAddresses] | None = None
     #: The listeners that may get its connections, cached for one version of the service table.
     backends: list[Service] = field(default_factory=list)
     table_version: int = -1
@@ -114,15 +114,15 @@ class PublishedPorts:
                 if not published.programs:
                     self._close(worker, published)
 
-    def held(self) -> Iterator[tuple[int, Service, ConnectionAddresses]]:
+    def retained(self) -> Iterator[tuple[int, Service, ConnectionAddresses]]:
         """Yield the connections that wait for queue space."""
         for published in self._ports.values():
-            if published.held and published.held_for:
-                yield published.held[0].fileno(), *published.held_for
+            if published.retained and published.retained_for:
+                yield published.retained[0].fileno(), *published.retained_for
 
     def take_all(self, worker: Worker) -> None:
         """Let all clients of the full ports, which are about to close, wait for particular listeners."""
-        for published in [published for published in self._ports.values() if published.held]:
+        for published in [published for published in self._ports.values() if published.retained]:
             published.acceptor.accept_all()
 
     def _add(self, worker: Worker, published: PublishedPort) -> PublishedPort:
@@ -148,10 +148,10 @@ class PublishedPorts:
         if not self._by_service[service]:
             del self._by_service[service]
         published.programs.clear()
-        handshake_pause.release(published.sock.fileno())  # other workers may still serve it
+        handshake_pause.resume(published.sock.fileno())  # other workers may still serve it
         self._unwatch(worker, published)
-        if published.held is not None:
-            published.held[0].close()
+        if published.retained is not None:
+            published.retained[0].close()
         release(published.sock)
 
     def changed(self, worker: Worker, row: Service) -> None:
@@ -162,18 +162,18 @@ class PublishedPorts:
 
     def _on_new_backends(self, worker: Worker, published: PublishedPort) -> None:
         """Update a port whose listeners have changed. It admits clients until they are found to be full."""
-        handshake_pause.release(published.sock.fileno())
+        handshake_pause.resume(published.sock.fileno())
         for row in self._backends(worker, published):
             if (listener := worker.listeners.get(row.cookie)) is not None:
                 self._full_listeners.watch(worker, listener)
         self._update_listening(worker, published)
 
-    def hold_if_full(self, worker: Worker, row: Service, is_full: bool) -> None:
+    def pause_if_full(self, worker: Worker, row: Service, is_full: bool) -> None:
         """Let each port of a listener ignore new clients if that `is_full`, and so are the port's other listeners."""
         for published in self._by_service.get((row.vip, row.port), ()):
             cookies = {backend.cookie for backend in self._backends(worker, published)}
             others = (worker.listeners.is_queue_full(cookie) for cookie in cookies - {row.cookie})
-            handshake_pause.set_held(published.sock.fileno(), is_full and row.cookie in cookies and all(others))
+            handshake_pause.set_paused(published.sock.fileno(), is_full and row.cookie in cookies and all(others))
 
     def _bind_in_own_network(self, worker: Worker, row: Service) -> None:
         program = worker.programs.get(row.program)
@@ -196,7 +196,7 @@ class PublishedPorts:
             return  # it was closed meanwhile
         backends = self._backends(worker, published)
         if any(worker.listeners.get(row.cookie) for row in backends):
-            if self._listen(published) and published.held is None:
+            if self._listen(published) and published.retained is None:
                 published.acceptor.start()
                 worker.listeners.sweep_continuously = True  # to notice promptly when a listener closes
             return
@@ -241,21 +241,21 @@ class PublishedPorts:
     # accepting --------------------------------------------------------------------------------------
 
     def _on_accept(self, worker: Worker, published: PublishedPort, fd: int, address: tuple[str, int]) -> None:
-        if published.held and published.held_for:  # only `take_all` accepts while a client is held
-            row, addresses = published.held_for
-            with contextlib.closing(published.held[0]) as earlier:
-                published.held = None
+        if published.retained and published.retained_for:  # only `take_all` accepts while a client is retained
+            row, addresses = published.retained_for
+            with contextlib.closing(published.retained[0]) as earlier:
+                published.retained = None
                 full_queue.put(worker, row, earlier.fileno(), addresses)
         sock = socket_of(fd)
-        handshake_pause.release(fd)
+        handshake_pause.resume(fd)
         reset_on_close(sock)
         self._admit(worker, published, (sock, address[0], address[1]))
 
     def _admit(self, worker: Worker, published: PublishedPort, accepted: AcceptedClient) -> bool:
-        """Deliver a connection. If all queues are full, hold it, stop accepting, and return False."""
+        """Deliver a connection. If all queues are full, retain it, stop accepting, and return False."""
         sock, host, port = accepted
         client = pack(host)
-        published.held_for = None
+        published.retained_for = None
         backends = self._backends(worker, published)
         network = _network(worker, published)
         if backends:
@@ -274,12 +274,12 @@ class PublishedPorts:
         if (full := deliver(worker, sock, client, ordered, addresses_for)) is None:  # delivered
             return True
         if full:
-            published.held = accepted
+            published.retained = accepted
             ours = [row for row in full if worker.listeners.get(row.cookie)]
             awaited = (ours or full)[-1]
-            published.held_for = awaited, addresses_for(awaited)
+            published.retained_for = awaited, addresses_for(awaited)
             self._unwatch(worker, published)
-            worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_held(worker, published))
+            worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_retained(worker, published))
             for listener in filter(None, (worker.listeners.get(row.cookie) for row in ours)):
                 self._full_listeners.check(worker, listener)
             return False
@@ -288,15 +288,15 @@ class PublishedPorts:
         self._update_listening(worker, published)
         return True
 
-    def _retry_held(self, worker: Worker, published: PublishedPort) -> None:
+    def _retry_retained(self, worker: Worker, published: PublishedPort) -> None:
         if not published.programs:
             return  # the port was released meanwhile
-        if published.held is not None:
-            held = published.held
-            published.held = None
-            if is_reset_and_empty(held[0]):  # after a cut, it must not keep the port stopped
-                held[0].close()
-            elif not self._admit(worker, published, held):
+        if published.retained is not None:
+            retained = published.retained
+            published.retained = None
+            if is_reset_and_empty(retained[0]):  # after a cut, it must not keep the port stopped
+                retained[0].close()
+            elif not self._admit(worker, published, retained):
                 return
         self._update_listening(worker, published)
 

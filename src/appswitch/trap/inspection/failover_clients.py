@@ -2,9 +2,9 @@
 
 Every client gets a placeholder, except those of `model.routing.client_kinds`. A placeholder can be replaced only during
 a trapped call, so the data of a client that never reads SO_ERROR would have to be copied. Until a client has read it,
-its connect() is therefore held for a moment, in which a server nearby answers.
+its connect() is therefore parked for a moment, in which a server nearby answers.
 
-A connect() is held for at most 5 ms, which is enough on a LAN, and not at all if its host has been slower three times
+A connect() is parked for at most 5 ms, which is enough on a LAN, and not at all if its host has been slower three times
 in a row. The clients without a placeholder are nginx, HAProxy and Go programs that have loaded no other network code.
 For them, poll() reports an error for a moment, which they survive.
 """
@@ -19,7 +19,7 @@ from appswitch.util.limits.bounded_dict import BoundedDict
 
 #: Seconds after which a process is examined again, because it may have loaded a library.
 _RECHECK_INTERVAL = 5.0
-#: The size of each dictionary. A client that was evicted is examined, and held, like a new one.
+#: The size of each dictionary. A client that was evicted is examined, and parked, like a new one.
 _MAX_CACHED = 1024
 
 #: A process, and the address of its call of connect(). That address changes when it executes another program.
@@ -62,5 +62,5 @@ class FailoverClients:
             self._reads_error[client] = True
 
     def on_copied(self, client: Client) -> None:
-        """Record that a client has not asked in time. Its connects are held from now on, even if others of them ask."""
+        """Record that a client has not asked in time. Its connects are parked from now on, even if some of them ask."""
         self._reads_error[client] = False

@@ -3,7 +3,7 @@
 listen() has put a Unix listener in the place of the program's socket, and a row into the service table. `listeners`
 removes the row when the listener is closed. `shared_listeners` keeps it open while another process has the original
 socket. `accepting` has the calls that are blocked in accept(). `visible_listeners` lets `lsof` find the process.
-`shutdown_watch` notices when the program shuts the listener down. `deferred` holds connections for TCP_DEFER_ACCEPT.
+`shutdown_watch` notices when the program shuts the listener down. `deferred` retains connections for TCP_DEFER_ACCEPT.
 `device_binding` applies the device that a listener is bound to.
 
 A host usually asks the others before it refuses a port that is not in its table yet. It does not ask while it has an

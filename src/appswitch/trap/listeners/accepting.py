@@ -78,19 +78,19 @@ class BlockedAccepts:
             self.release(listener)
 
     def arm(self, listener: Listener, fd: int) -> None:
-        """Request one event for the next connection, and hold the listener open until `release`."""
+        """Request one event for the next connection, and keep the listener open until `release`."""
         number = listener.number
-        if not listener.held:
+        if not listener.is_kept_open:
             os.dup2(fd, number, inheritable=False)
-            listener.held = True
+            listener.is_kept_open = True
         if not listener.armed:
             self._events.arm(listener.handle, number)
             listener.armed = True
 
     def release(self, listener: Listener) -> None:
         """Close our copy of a listener unless calls wait on it, so that the program's close() really closes it."""
-        if listener.held and not listener.waiting:
-            listener.held = False
+        if listener.is_kept_open and not listener.waiting:
+            listener.is_kept_open = False
             self._events.vacate(listener.number)
 
     def has_waiters(self, listener: Listener) -> bool:
@@ -118,9 +118,9 @@ class BlockedAccepts:
             waiter.cancel()
 
     def forget_cancelled(self) -> None:
-        """Drop cancelled calls, so that they do not hold their listeners open."""
+        """Drop cancelled calls, so that they do not keep their listeners open."""
         for listener in self._listeners():
-            if listener.held:
+            if listener.is_kept_open:
                 self.has_waiters(listener)
 
     def _watch_exit(self, program: TrappedProgram, tid: int) -> None:

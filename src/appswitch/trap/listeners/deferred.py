@@ -1,8 +1,9 @@
 """Keeps a connection from a listener with TCP_DEFER_ACCEPT until its client has sent data, or the time has passed.
 
-The worker that makes or admits the connection holds the server's socket, so that the listener does not become readable.
-A connection that is queued nevertheless, as by a gateway or after a wait for queue space, is held when accept() takes
-it out. Such a listener gets only TCP connections, whose age the kernel knows. So no deadline has to be passed on.
+The worker that makes or admits the connection retains the server's socket, so that the listener does not become
+readable. A connection that is queued nevertheless, as by a gateway or after a wait for queue space, is retained when
+accept() takes it out. Such a listener gets only TCP connections, whose age the kernel knows. So no deadline has to be
+passed on.
 """
 
 import errno
@@ -31,7 +32,7 @@ from appswitch.trap.listeners import listener_options
 from appswitch.trap.listeners.listeners import Listeners
 from appswitch.trap.sockets import Listener
 
-#: The connections that a worker holds for one listener. Further ones are delivered at once, as the kernel does when
+#: The connections that a worker retains for one listener. Further ones are delivered at once, as the kernel does when
 #: it needs SYN cookies. The same applies when all of them take a quarter of the worker's limit of open files.
 MAX_DEFERRED = 1024
 #: Seconds by which a deadline may be missed, so that those of many connections are served together.
@@ -41,7 +42,7 @@ _BATCH = 32
 
 
 class Deferred(NamedTuple):
-    """A held connection. `listener` is None if it is another worker's. `client` is a program of this worker, or 0."""
+    """A retained connection. `listener` is None if it is another worker's. `client` is a program here, or 0."""
 
     row: Service
     addresses: ConnectionAddresses
@@ -51,7 +52,7 @@ class Deferred(NamedTuple):
 
 @dataclass(slots=True)
 class _Target:
-    """A listener for which connections are held, with its option's value and their number."""
+    """A listener for which connections are retained, with its option's value and their number."""
 
     row: Service
     listener: Listener | None
@@ -59,13 +60,13 @@ class _Target:
     count: int = 0
 
 
-#: A held connection as it is stored: its listener, the carrier's message, the deadline and the client's program. Each
-#: connection of such a server passes here, and a plain tuple is cheaper.
-_Held = tuple[_Target, bytes, float, int]
+#: A retained connection as it is stored: its listener, the carrier's message, the deadline and the client's program.
+#: Each connection of such a server passes here, and a plain tuple is cheaper.
+_Retained = tuple[_Target, bytes, float, int]
 
 
 class DeferredConnections:
-    """The connections that one worker holds.
+    """The connections that one worker retains.
 
     `redirect` takes ownership of a server's socket whose wait is over, if its listener is full or closed.
     """
@@ -84,7 +85,7 @@ class DeferredConnections:
         self._backlog_waiters = backlog_waiters
         self._redirect = redirect
         #: The connections by our descriptor of the server's socket.
-        self._held: dict[int, _Held] = {}
+        self._retained: dict[int, _Retained] = {}
         #: Their listeners by cookie. One without connections stays until the next deadline.
         self._targets: dict[int, _Target] = {}
         self._limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4
@@ -98,11 +99,11 @@ class DeferredConnections:
         self._next_deadline = math.inf
 
     def __bool__(self) -> bool:
-        return bool(self._held)
+        return bool(self._retained)
 
     def items(self) -> Iterator[tuple[int, Deferred]]:
         """Yield each connection, with our descriptor of the server's socket."""
-        return ((fd, _describe(held)) for fd, held in self._held.items())
+        return ((fd, _describe(retained)) for fd, retained in self._retained.items())
 
     def seconds_at(self, row: Service) -> int:
         """Return for how long any worker's listener defers a connection, which for most is 0."""
@@ -117,7 +118,7 @@ class DeferredConnections:
         return seconds
 
     def takes(self, row: Service) -> bool:
-        """Return whether to hold a new connection. It takes the usual way if the listener is closed or full."""
+        """Return whether to retain a new connection. It takes the usual way if the listener is closed or full."""
         return (
             self.seconds_at(row) > 0
             and self._has_room(self._target(row))
@@ -134,36 +135,36 @@ class DeferredConnections:
         return target
 
     def _has_room(self, target: _Target) -> bool:
-        return target.count < MAX_DEFERRED and len(self._held) < self._limit
+        return target.count < MAX_DEFERRED and len(self._retained) < self._limit
 
-    def hold(self, row: Service, fd: int, addresses: ConnectionAddresses, client: int = 0, age: float = 0.0) -> None:
+    def retain(self, row: Service, fd: int, addresses: ConnectionAddresses, client: int = 0, age: float = 0.0) -> None:
         """Take ownership of the server's socket of a connection that was established `age` seconds ago."""
         if addresses.kind == TCP:
             reset_on_close(view(fd))  # as in the queue itself (`handoff.send`)
         self._target(row)
-        self.hold_packed(row, fd, handoff.pack(addresses), client, age)
+        self.retain_packed(row, fd, handoff.pack(addresses), client, age)
 
-    def hold_packed(self, row: Service, fd: int, message: bytes, client: int, age: float = 0.0) -> bool:
-        """Like `hold`, for a socket that is ready for the queue. Return whether the listener can take the next one.
+    def retain_packed(self, row: Service, fd: int, message: bytes, client: int, age: float = 0.0) -> bool:
+        """Like `retain`, for a socket that is ready for the queue. Return whether the listener can take the next one.
 
         The C extension calls this, and relies on the result in place of `takes` while the listener is busy.
         """
         target = self._targets.get(row.cookie) or self._target(row)
         deadline = time.monotonic() + target.seconds - age
-        held = target, message, deadline, client
+        retained = target, message, deadline, client
         try:
             self._epoll.register(fd, select.EPOLLIN)
         except OSError:  # the user has too many epoll registrations
-            self._redirect(fd, _describe(held))
+            self._redirect(fd, _describe(retained))
             return False
-        self._held[fd] = held
+        self._retained[fd] = retained
         target.count += 1
         if deadline < self._next_deadline:
             self._wake_by(deadline)
         return self._has_room(target) and row.cookie not in self._backlog_waiters
 
-    def hold_if_idle(self, row: Service, fd: int, addresses: ConnectionAddresses) -> bool:
-        """Hold a copy of an older connection if it still has to wait, and return whether so."""
+    def retain_if_idle(self, row: Service, fd: int, addresses: ConnectionAddresses) -> bool:
+        """Retain a copy of an older connection if it still has to wait, and return whether so."""
         if addresses.kind == UNIX or handoff.poll_now(fd) or not self._has_room(self._target(row)):
             return False
         try:
@@ -173,7 +174,7 @@ class DeferredConnections:
             copy = os.dup(fd)
         except OSError:  # no descriptor is free
             return False
-        self.hold(row, copy, addresses, age=age)
+        self.retain(row, copy, addresses, age=age)
         return True
 
     def _on_data(self, _events: int) -> None:
@@ -182,7 +183,7 @@ class DeferredConnections:
 
     def _release(self, fd: int, is_reset: bool = False) -> None:
         self._epoll.unregister(fd)
-        held = target, message, _, _ = self._held.pop(fd)
+        retained = target, message, _, _ = self._retained.pop(fd)
         target.count -= 1
         if is_reset and not _has_data(fd):  # the kernel forgets a connection that is reset so early
             os.close(fd)
@@ -190,18 +191,18 @@ class DeferredConnections:
         try:
             handoff.queue(target.row.listener, fd, message)
         except OSError:
-            self._redirect(fd, _describe(held))
+            self._redirect(fd, _describe(retained))
 
     def _on_deadline(self) -> None:
         now = time.monotonic()
-        expired = [fd for fd, (_, _, deadline, _) in self._held.items() if deadline <= now]
+        expired = [fd for fd, (_, _, deadline, _) in self._retained.items() if deadline <= now]
         for fd in expired[:_BATCH]:
             self._events.guard(self._release, fd)
         self._targets = {cookie: target for cookie, target in self._targets.items() if target.count}
         self._next_deadline = math.inf
-        if self._held:
+        if self._retained:
             pause = 0.001 if len(expired) > _BATCH else _PRECISION
-            self._wake_by(max(min(deadline for _, _, deadline, _ in self._held.values()), time.monotonic() + pause))
+            self._wake_by(max(min(deadline for _, _, deadline, _ in self._retained.values()), time.monotonic() + pause))
 
     def _wake_by(self, deadline: float) -> None:
         if deadline < self._next_deadline:
@@ -209,8 +210,8 @@ class DeferredConnections:
             self._timer.start_at(deadline)
 
 
-def _describe(held: _Held) -> Deferred:
-    target, message, _, client = held
+def _describe(retained: _Retained) -> Deferred:
+    target, message, _, client = retained
     return Deferred(target.row, handoff.unpack(message), target.listener, client)
 
 

@@ -2,7 +2,7 @@
 
 Usually that is unnecessary, because a host asks before it refuses an unknown port (`calls/unknown_port.py`). But it
 does not ask while it has another row for the port, whose listener may be closed. Nor can the kernel generator ask.
-A host that holds a refusal lease asks again once that is withdrawn (`other_hosts/lease_barrier.py`).
+A host that has a refusal lease asks again once that is withdrawn (`other_hosts/lease_barrier.py`).
 
 The wait is usually a few milliseconds. If the name runs on more than 64 other hosts, listen() does not wait.
 """
@@ -46,7 +46,7 @@ def reply_when_reachable(worker: Worker, program: TrappedProgram, call: Call, ro
 
 
 def reply_when_withdrawn(worker: Worker, program: TrappedProgram, call: Call, port: int) -> None:
-    """Answer a listen() once no host holds a refusal lease for the port, and this host's programs can reach it."""
+    """Answer a listen() once no host has a refusal lease for the port, and this host's programs can reach it."""
     reply = partial(reply_when_local, worker, program, call)
     if not lease_barrier.delay(worker, program, call, ServicePort(program.identity.vip, port, TCP), reply):
         reply()

@@ -5,7 +5,7 @@ set on the TCP socket that it originally bound (`native`), which the supervisor 
 there is no file, as when the listener has come from another run directory.
 
 Two options are also published, because the client's worker acts on them. SO_RCVBUF sets the receive window in its
-handshake (`transports.acceptors`), and TCP_DEFER_ACCEPT makes it hold the connection (`deferred`). Each is stored as
+handshake (`transports.acceptors`), and TCP_DEFER_ACCEPT makes it retain the connection (`deferred`). Each is stored as
 the target of a symbolic link below the run directory, which is the current directory.
 """
 

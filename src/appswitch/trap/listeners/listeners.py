@@ -502,7 +502,7 @@ class Listeners:
             self.drop(listener)
 
     def is_queue_full(self, cookie: int) -> bool:
-        """Return whether any worker's listener has a full queue. After an error it has not, so no client stays held."""
+        """Return whether any worker's listener has a full queue. After an error it has not, so no port stays paused."""
         with suppress(OSError):
             if cookie not in self.inodes:
                 self.inodes[cookie] = sock_diag.unix_listener_inodes(self._diag).get(cookie, 0)
@@ -517,8 +517,8 @@ class Listeners:
         return is_closed
 
     def drop_closed(self, program: TrappedProgram, port: int) -> bool:
-        """Drop the program's closed listeners on a port now. Returns whether any held the port, or still does."""
-        still_reserved = self.reserved_ports.is_held(program, port)
+        """Drop the program's closed listeners on a port now. Returns whether any had the port, or still has it."""
+        still_reserved = self.reserved_ports.is_reserved(program, port)
         if not (on_port := self.on_port(program, port)):
             return still_reserved
         for listener in on_port:

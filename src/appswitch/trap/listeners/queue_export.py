@@ -43,7 +43,7 @@ def socket_name(worker: int) -> str:
 def fetch(
     state_dir: str, worker: int, listener: int | None = None, length: int = 0, *, prune: bool = False
 ) -> Iterator[Queued]:
-    """Yield the `length` connections in the accept queue of `listener`; without one, those that the worker holds.
+    """Yield the `length` connections in the accept queue of `listener`; without one, those that the worker retains.
 
     With `prune`, closed connections are not put back, which makes space for those that wait.
     Raises OSError if the worker does not send all of them.
@@ -73,19 +73,19 @@ class QueueExport:
     """The worker's side. It never blocks. On any failure it closes the connection, which the other side reports.
 
     `cancel_check` gets the program and the addresses of each dequeued connection. It returns whether that was a health
-    check's, which must not mistake this for the program's accept(). `held_at_ports` returns the connections that wait
-    at published ports.
+    check's, which must not mistake this for the program's accept(). `retained_at_ports` returns the connections that
+    wait at published ports.
     """
 
     def __init__(
         self,
         worker: Worker,
         cancel_check: Callable[[int, ConnectionAddresses], bool],
-        held_at_ports: Callable[[], Iterable[tuple[int, Service, ConnectionAddresses]]],
+        retained_at_ports: Callable[[], Iterable[tuple[int, Service, ConnectionAddresses]]],
     ) -> None:
         self._worker = worker
         self._cancel_check = cancel_check
-        self._held_at_ports = held_at_ports
+        self._retained_at_ports = retained_at_ports
         self._sock = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         path = f"state/{socket_name(worker.settings.index)}"
         with suppress(FileNotFoundError):
@@ -116,7 +116,7 @@ class QueueExport:
         try:
             if flags & socket.MSG_CTRUNC or len(data) != _REQUEST.size:
                 return
-            with closing(self._rotate(fds[0], *_REQUEST.unpack(data)) if fds else self._held()) as items:
+            with closing(self._rotate(fds[0], *_REQUEST.unpack(data)) if fds else self._retained()) as items:
                 while _send_batch(client, items):
                     pass
             client.send(_DONE, socket.MSG_NOSIGNAL)
@@ -124,11 +124,11 @@ class QueueExport:
             for fd in fds:
                 os.close(fd)
 
-    def _held(self) -> Generator[Queued]:
+    def _retained(self) -> Generator[Queued]:
         """Yield the connections that wait in this worker, for queue space or for their clients' data."""
-        for fd, (row, addresses) in self._worker.backlog_waiters.held.items():
+        for fd, (row, addresses) in self._worker.backlog_waiters.retained.items():
             yield fd, row.program, addresses
-        for fd, row, addresses in self._held_at_ports():
+        for fd, row, addresses in self._retained_at_ports():
             yield fd, row.program, addresses
         for fd, deferred in self._worker.deferred.items():
             yield fd, deferred.row.program, deferred.addresses

@@ -1,8 +1,8 @@
 """Keeps a listener open for the processes that still have the socket that it has replaced (the *original*).
 
 listen() can replace the descriptors of its own process only. The parent of `uvicorn --reload` keeps the original, and
-natively that goes on listening between two children. So the worker holds the Unix listener on behalf of such processes,
-and gives it to them at their first listen() or accept().
+natively that goes on listening between two children. So the worker keeps the Unix listener open on behalf of such
+processes, and gives it to them at their first listen() or accept().
 
 The original reserves the port meanwhile, and the worker keeps no copy of it, so that its last close() raises an event.
 The listener's own TCP socket (`Listener.native`) is an unbound one, which takes the port after that. In case the event
@@ -79,19 +79,19 @@ def detach_original(listener: Listener) -> None:
 
 
 class SharedListeners:
-    """The listeners that a worker holds open. `on_release` gets one whose original has been closed."""
+    """The listeners that a worker keeps open. `on_release` gets one whose original has been closed."""
 
     def __init__(self, events: Events, supervisor: SupervisorLink, on_release: Callable[[Listener], object]) -> None:
         self._events = events
         self._supervisor = supervisor
         self._on_release = on_release
         self._by_cookie: dict[int, _Shared] = {}
-        #: The listeners that were held, and have yet to take their port from the original.
+        #: The listeners that were kept open, and have yet to take their port from the original.
         self._unreserved: dict[int, _Shared] = {}
         self._closes = CloseWatch(events, self.check)
 
     def add(self, program: TrappedProgram, listener: Listener, fd: int, inode: int, holder: Descriptor) -> None:
-        """Hold a copy of the Unix listener `fd` for as long as a process has the original with this inode."""
+        """Keep a copy of the Unix listener `fd` for as long as a process has the original with this inode."""
         store, sender = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         with sender:
             send_with_fds(sender, _MESSAGE.pack(inode), [fd])
@@ -114,7 +114,7 @@ class SharedListeners:
         self._close_store(cookie, store)
 
     def copy(self, listener: Listener) -> int:
-        """Return a new descriptor of the Unix listener, or -1 if it is not held."""
+        """Return a new descriptor of the Unix listener, or -1 if it is not kept open."""
         return os.dup(self._by_cookie[listener.cookie].fd) if listener.is_shared else -1
 
     def check(self, cookie: int) -> None:
@@ -144,7 +144,7 @@ class SharedListeners:
                 os.dup2(original.fileno(), listener.native, inheritable=False)
 
     def release(self, listener: Listener) -> None:
-        """Close both copies of a listener, if it is held."""
+        """Close both copies of a listener, if it is kept open."""
         self._unreserved.pop(listener.cookie, None)
         if (shared := self._by_cookie.pop(listener.cookie, None)) is None:
             return

@@ -1,4 +1,4 @@
-"""The interface of a connect that continues while its program holds a placeholder."""
+"""The interface of a connect that continues while its program has a placeholder."""
 
 from typing import Any, Protocol
 
@@ -8,7 +8,7 @@ from appswitch.trap.program import TrappedProgram
 class Background(Protocol):
     """A slow connect() that the worker makes on a second socket (`transports.background`).
 
-    Meanwhile the program holds a *placeholder*, a socket that stays in SYN_SENT. `pending_error` answers its SO_ERROR,
+    Meanwhile the program has a *placeholder*, a socket that stays in SYN_SENT. `pending_error` answers its SO_ERROR,
     and `connect_again` a repeated connect(). `fail` gives up with an errno. `splice` has the gateway process copy data
     between the placeholder and the second socket, if that is connected. `prepare_for_restart` ends what the next worker
     could not continue. `close` releases everything.

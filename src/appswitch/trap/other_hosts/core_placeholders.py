@@ -1,4 +1,4 @@
-"""Holds the connects whose placeholder the core, the worker's C extension, has installed, while they go normally.
+"""Tracks the connects whose placeholder the core, the worker's C extension, has installed, while they go normally.
 
 The core adds them to `Worker.background`, and completes them (native/core/transports/placeholders.c). One that fails,
 is slow, or is used by Python is *escalated*: a `transports.background.BackgroundConnect` takes its place.
@@ -31,7 +31,7 @@ class CorePlaceholder:
     `end`, `inode` and `port` belong to the placeholder, and `peer` is the worker's side of that. `timestamp` is the
     start time for the flow log. `started` is monotonic, and so is `ready_since`, which is set once both sockets are
     connected. `readers` are the threads that were blocked on the placeholder then, if there could be any. Unless the
-    client `will_ask` for the result, its connect() is held, as `waiter`.
+    client `will_ask` for the result, its connect() is parked, as `waiter`.
     """
 
     promised: ClassVar[bool] = False
@@ -95,9 +95,9 @@ class CorePlaceholders:
         events.add_listener(self.fd)
         self._timer = Timer(events, events.owned_by(NOBODY, self._escalate_slow))
         self.checking = False
-        self._hold_timer = Timer(events, events.owned_by(NOBODY, self._end_holds))
-        self._max_hold = 0.0
-        self.holding = False
+        self._park_timer = Timer(events, events.owned_by(NOBODY, self._escalate_parked))
+        self._max_park_time = 0.0
+        self.has_parked = False
 
     def take_over(self, connect: CorePlaceholder) -> Background:
         return self._events.owned_by(connect.program.number, self._take_over)(connect)
@@ -106,22 +106,22 @@ class CorePlaceholders:
         self.checking = True
         self._timer.start(SLOW_AFTER)
 
-    def end_holds_in(self, seconds: float) -> None:
-        """Escalate each connect whose call is still held this long after its start."""
-        self.holding, self._max_hold = True, seconds
-        self._hold_timer.start(seconds)
+    def limit_parking_to(self, seconds: float) -> None:
+        """Escalate each connect whose call is still parked this long after its start."""
+        self.has_parked, self._max_park_time = True, seconds
+        self._park_timer.start(seconds)
 
     def _escalate_slow(self) -> None:
         self.checking = False
         if self._escalate_older(self._connects(), SLOW_AFTER):
             self.check_soon()
 
-    def _end_holds(self) -> None:
-        self.holding = False
-        held = [connect for connect in self._connects() if connect.waiter is not None]
-        if remaining := self._escalate_older(held, self._max_hold):
-            self.holding = True
-            self._hold_timer.start(remaining[0].started + self._max_hold - time.monotonic())
+    def _escalate_parked(self) -> None:
+        self.has_parked = False
+        parked = [connect for connect in self._connects() if connect.waiter is not None]
+        if remaining := self._escalate_older(parked, self._max_park_time):
+            self.has_parked = True
+            self._park_timer.start(remaining[0].started + self._max_park_time - time.monotonic())
 
     def _connects(self) -> list[CorePlaceholder]:
         """Return the core's connects, oldest first."""

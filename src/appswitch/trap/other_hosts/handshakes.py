@@ -1,4 +1,4 @@
-"""Holds the connects over the network that the core, the worker's C extension, has started, while they go normally.
+"""Tracks the connects over the network that the core, the worker's C extension, has started, while they go normally.
 
 The core adds and completes them (native/core/transports/handshakes.c).
 A handshake that fails, is slow, is interrupted, or is looked up

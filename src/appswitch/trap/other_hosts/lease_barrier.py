@@ -1,6 +1,6 @@
 """Delays the reply to a listen() or a UDP bind() while other hosts may refuse the port without asking this one.
 
-They do so while they hold a refusal lease (`model.cluster.refusal_lease`). The relay withdraws those. If it does not
+They do so while they have a refusal lease (`model.cluster.refusal_lease`). The relay withdraws those. If it does not
 answer, the call returns when they have expired.
 
 The port therefore works at a client's first attempt. The delay is one round trip, or up to 2 seconds if a client's host

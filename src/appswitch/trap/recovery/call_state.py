@@ -13,7 +13,7 @@ from appswitch.trap.worker import Worker
 
 
 class CallState:
-    """Has the deadlines of blocked calls and held connects, and the sockets whose repeated connect() must fail."""
+    """Has the deadlines of blocked calls and suspended connects, and the sockets whose repeated connect() must fail."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
@@ -26,10 +26,10 @@ class CallState:
             worker.pending.inherited_deadlines = {(tid, cookie): at for tid, cookie, at in state["deadlines"]}
             for end in filter(None, map(worker.ends.get, state["reported"])):
                 end.in_progress = False
-            worker.has_inherited_holds = "holds" in state
+            worker.has_inherited_suspensions = "holds" in state
             for cookie, fault_id, until in state.get("holds", ()):
                 if until > time.monotonic():
-                    worker.fault_holds[cookie] = fault_id, until
+                    worker.fault_suspensions[cookie] = fault_id, until
 
     def restore(self, program: TrappedProgram) -> None:
         program.refused.update(dict.fromkeys(self._refused.pop(str(program.number), ())))
@@ -38,7 +38,7 @@ class CallState:
         worker = self._worker
         state = {
             "deadlines": worker.pending.deadlines(),
-            "holds": [(cookie, *hold) for cookie, hold in worker.fault_holds.items()],
+            "holds": [(cookie, *suspension) for cookie, suspension in worker.fault_suspensions.items()],
             "refused": {number: list(each.refused) for number, each in worker.programs.items() if each.refused},
             "reported": [end.cookie for end in worker.ends if not (end.server or end.in_progress)],
         }

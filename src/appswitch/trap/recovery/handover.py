@@ -100,7 +100,7 @@ def _undelivered(
 
 
 def _waiting_for_space(worker: Worker, published: PublishedPorts) -> list[tuple[int, Service, ConnectionAddresses]]:
-    return [*((fd, *held) for fd, held in worker.backlog_waiters.held.items()), *published.held()]
+    return [*((fd, *details) for fd, details in worker.backlog_waiters.retained.items()), *published.retained()]
 
 
 def _first_served(worker: Worker, *numbers: int) -> int:
@@ -157,7 +157,7 @@ def resume(worker: Worker, arrivals: Arrivals, extensions: Sequence[WorkerExtens
         _resume_local(worker, fd, *details[1:])
     elif details[0] == _DEFERRED:
         row = read_service(bytes.fromhex(details[1]))
-        worker.deferred.hold(row, fd, decode_addresses(details[2]), details[3], idle_seconds(view(fd)))
+        worker.deferred.retain(row, fd, decode_addresses(details[2]), details[3], idle_seconds(view(fd)))
     elif listener is None:
         reset(socket_of(fd))
     elif details[0] == _ADDRESSES:

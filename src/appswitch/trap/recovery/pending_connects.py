@@ -1,6 +1,6 @@
 """Restarts the connects that an earlier worker left in the background.
 
-The program of each holds a *placeholder*, a socket that stays in SYN_SENT.
+The program of each has a *placeholder*, a socket that stays in SYN_SENT.
 """
 
 import _socket

@@ -8,7 +8,7 @@ cases. `handler_search` has found a process that handles the signals of children
 noticed that a call was not repeated. `signal_tracer_link` tells the tracer whether a blocking call had begun to wait,
 and makes it detach for the program's own debuggers.
 
-`exit_requests` judges whether a thread that `--wait-for` holds must return to its event loop after a signal.
+`exit_requests` judges whether a thread that `--wait-for` has parked must return to its event loop after a signal.
 
 docs/reference/rare-differences.md lists what a program can still notice.
 """

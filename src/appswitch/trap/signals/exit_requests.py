@@ -1,4 +1,4 @@
-"""Judges whether a signal may have asked a process to exit while `--wait-for` holds one of its threads.
+"""Judges whether a signal may have asked a process to exit while `--wait-for` has parked one of its threads.
 
 An event loop's handler only notes the signal, so the loop must run again before the program can exit. The kernel does
 not report which signal has interrupted a call. The judgement therefore rests on the signals that the process handles,
@@ -8,7 +8,7 @@ After such a signal, the thread's connects wait in the background. The switch ca
 applies to any signal of a process that handles SIGTERM, SIGINT, SIGHUP or SIGQUIT. A client that reads `SO_ERROR` next,
 as Python does, may be told of success early, and its data then waits. The exception is a signal that comes just as a
 child exits, which counts as SIGCHLD unless one of those four has killed the child. A signal that another thread handles
-does not release the held thread.
+does not release the parked thread.
 
 The thread's connects then wait as with `--wait-in-background`, for the length of `--wait-timeout`.
 """
@@ -27,7 +27,7 @@ def _mask(*numbers: int) -> int:
 _TERM = _mask(signal.SIGTERM)
 _EXIT_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 _EXIT_REQUESTS = _mask(*_EXIT_SIGNALS)
-#: A thread causes these itself, so they do not interrupt a held call.
+#: A thread causes these itself, so they do not interrupt a parked call.
 _SYNCHRONOUS = _mask(signal.SIGSEGV, signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGABRT, signal.SIGPIPE)
 
 

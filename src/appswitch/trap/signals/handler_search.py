@@ -4,11 +4,11 @@ Trapping sigaction() would find them all in time, but would make that call fail 
 comes before the worker has received it, and with ENOSYS once the switch has been killed. So the worker reads /proc:
 
 - It *scans* a program's processes after the start, and for as long as they execute new commands.
-- It looks at the caller of a trapped call, at most once a second, and holds it for the tracer (`seized_threads`). It
+- It looks at the caller of a trapped call, at most once a second, and seizes it for the tracer (`seized_threads`). It
   includes the parent of a fork, so that a child which resolves a name for its parent cannot exit too early.
 
 /proc does not show SA_RESTART, so the program's signal tracer examines each process that is found. A process that no
-scan has found can still lose its first call, if the signal comes before the worker holds it. One that installs its
+scan has found can still lose its first call, if the signal comes before the worker seizes it. One that installs its
 handler just after a call is unprotected for up to a second.
 """
 

@@ -25,8 +25,8 @@ _MAX_SCANNED = 24
 _MAX_CALLERS = 4
 #: The size of each of a program's caches. The oldest entry makes room, and that process is then examined again.
 _MAX_CACHED = 256
-#: Seconds after which the held threads continue if the tracer does not answer. None is held again until it does.
-_HOLD_TIMEOUT = 2.0
+#: Seconds after which the seized threads continue if the tracer does not answer. None is seized again until it does.
+_SEIZE_TIMEOUT = 2.0
 #: Seconds after which a fork that was released for its SA_RESTART is examined again at a call, because it may have
 #: restored the handler that it had inherited. The period doubles up to the maximum.
 _FIRST_VALIDITY, _MAX_VALIDITY = 2.0, 64.0
@@ -84,10 +84,10 @@ class ProgramHandlers:
         #: The processes that the tracer was asked to examine, and those of them to which it has not attached yet.
         self._asked = BoundedDict[int, Handlers](_MAX_CACHED)
         self._unattached = BoundedDict[int, None](_MAX_CACHED)
-        #: The threads that the worker holds until then, and those that it has passed on to the tracer.
-        self._held: dict[int, tuple[Call, InspectedProcess]] = {}
+        #: The threads that the worker has seized until then, and those that it has passed on to the tracer.
+        self._seized: dict[int, tuple[Call, InspectedProcess]] = {}
         self._passed: dict[int, _Passed] = {}
-        self._timeout = Timer(worker.events, self._release_held)
+        self._timeout = Timer(worker.events, self._release_seized)
         self._has_logged = False
         self._is_paused = False
 
@@ -123,10 +123,10 @@ class ProgramHandlers:
         self._search.add_caller(self._program, caller_key(call.tid, call.ip))
         if is_known or (process := process_handlers.read(pid)) is None:
             return False
-        is_held = self._hold(process, call)  # first, because a signal can come at any moment
+        is_seized = self._seize(process, call)  # first, because a signal can come at any moment
         if self._note_command(process):
             self._callers.append(pid)
-        return is_held
+        return is_seized
 
     def _note_command(self, process: InspectedProcess) -> bool:
         """Return whether a process runs a new command, and then keep scanning, because that may install handlers."""
@@ -159,16 +159,16 @@ class ProgramHandlers:
         if not procfs.tracer_of(process.pid) and process.is_current():
             self._ask(process)
 
-    def _hold(self, process: InspectedProcess, call: Call) -> bool:
+    def _seize(self, process: InspectedProcess, call: Call) -> bool:
         """Stop a caller that the tracer should examine, and return whether it was stopped."""
         is_overdue = bool(self._unattached) and not self._timeout.pending
         is_settled = self._asked.get(process.pid) == process.handlers and process.pid not in self._unattached
         if is_overdue or is_settled or not self._is_suspect(process, is_calling=True):
             return False
-        if not seized_threads.hold(self._worker.events, self._program.generator, call):
+        if not seized_threads.seize(self._worker.events, self._program.generator, call):
             self._consider(process)
             return False
-        self._held[call.tid] = call, process
+        self._seized[call.tid] = call, process
         if process.is_fork and (parent := process_handlers.read(process.parent)) is not None:
             self._consider(parent)
         self._ask(process)
@@ -178,7 +178,7 @@ class ProgramHandlers:
 
     def _ask(self, process: InspectedProcess) -> None:
         if not self._unattached:
-            self._timeout.start(_HOLD_TIMEOUT)
+            self._timeout.start(_SEIZE_TIMEOUT)
             if self._program.signal_tracer is None:
                 self._search.request_tracer(self._program.number)
         self._asked[process.pid] = process.handlers
@@ -207,7 +207,7 @@ class ProgramHandlers:
         self._asked.clear()
         self._unattached.clear()
         self._timeout.cancel()
-        self._release_held()
+        self._release_seized()
 
     def on_tracer_ended(self) -> None:
         self._abandon_requests()
@@ -219,8 +219,8 @@ class ProgramHandlers:
         self._unattached.pop(pid, None)
         if not self._unattached:
             self._timeout.cancel()
-        for tid in [tid for tid, (_, process) in self._held.items() if process.pid == pid]:
-            seized_threads.pass_on(self._worker.events, tid, partial(self._pass_on, *self._held.pop(tid)))
+        for tid in [tid for tid, (_, process) in self._seized.items() if process.pid == pid]:
+            seized_threads.pass_on(self._worker.events, tid, partial(self._pass_on, *self._seized.pop(tid)))
 
     def _pass_on(self, call: Call, process: InspectedProcess, mask: int) -> None:
         tid, tracer = call.tid, self._program.signal_tracer
@@ -240,9 +240,9 @@ class ProgramHandlers:
         elif (waiting := self._worker.pending.by_thread.get(tid)) is not None:  # its next call may have come first
             waiting.resume(partial(self._answer, waiting.call))
 
-    def _release_held(self) -> None:
-        while self._held:
-            seized_threads.release(self._worker.events, self._held.popitem()[0])
+    def _release_seized(self) -> None:
+        while self._seized:
+            seized_threads.release(self._worker.events, self._seized.popitem()[0])
 
     def on_examined(self, pid: int, restarting: int, *, is_traced: bool) -> None:
         if (asked := self._asked.pop(pid, None)) is not None:

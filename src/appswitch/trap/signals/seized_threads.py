@@ -1,8 +1,9 @@
 """Keeps signals from a thread in a trapped call until the program's signal tracer has taken the thread over.
 
-A tracer takes milliseconds to start, and a parked call would fail at any signal meanwhile. So the worker stops the
-thread with ptrace, which keeps its signals pending. A thread can have only one tracer, so its signals are blocked for
-the moment in which it changes hands. It then repeats its call, and waits there until the tracer unblocks them.
+A tracer takes milliseconds to start, and a parked call would fail at any signal meanwhile. So the worker *seizes* the
+thread: it stops it with ptrace, which keeps its signals pending. A thread can have only one tracer, so its signals are
+blocked for the moment in which it changes hands. It then repeats its call, and waits there until the tracer unblocks
+them.
 """
 
 from collections.abc import Callable
@@ -19,26 +20,26 @@ _ALL_SIGNALS = (1 << 64) - 1
 _FIRST_INTERVAL, _MAX_INTERVAL = 0.0002, 0.1
 
 
-def hold(timers: Timers, generator: Generator, call: Call) -> bool:
+def seize(timers: Timers, generator: Generator, call: Call) -> bool:
     """Stop a thread, and return whether it was still in its call. `pass_on` or `release` must then follow."""
     if not ptrace.seize(tid := call.tid):
         return False
-    is_held = generator.valid(call)  # from now on, no handler can run
+    is_in_call = generator.valid(call)  # from now on, no handler can run
     with suppress(ProcessLookupError):
         ptrace.request(ptrace.INTERRUPT, tid)
         generator.interrupt(call, ERESTARTNOINTR)  # the request alone does not end a call that was received
-    if not is_held:
+    if not is_in_call:
         release(timers, tid)
-    return is_held
+    return is_in_call
 
 
 def release(timers: Timers, tid: int) -> None:
-    """Let a held thread repeat its call without a tracer."""
+    """Let a seized thread repeat its call without a tracer."""
     _detach(timers, tid, lambda: None)
 
 
 def pass_on(timers: Timers, tid: int, on_blocked: Callable[[int], None]) -> None:
-    """Block a held thread's signals and detach. Unless it has exited, `on_blocked` then gets its own mask."""
+    """Block a seized thread's signals and detach. Unless it has exited, `on_blocked` then gets its own mask."""
     masks = []
 
     def block() -> None:

@@ -152,7 +152,7 @@ class SignalTracerLink:
             cookie = cookie_of(sock)
         except OSError:  # another thread has replaced the socket
             return False
-        under_way = (self._native_connects, worker.connecting, worker.background, worker.table_waiters.held)
+        under_way = (self._native_connects, worker.connecting, worker.background, worker.table_waiters.destinations)
         if any(cookie in cookies for cookies in under_way):
             return True
         try:

@@ -23,7 +23,7 @@ from appswitch.model.serving import signal_handlers
 from appswitch.trap.signals import process_handlers
 from appswitch.trap.tracer import handler_probes, interrupts
 from appswitch.trap.tracer.debuggers import Debuggers
-from appswitch.trap.tracer.stopped_call import HeldCall
+from appswitch.trap.tracer.stopped_call import StoppedCall
 from appswitch.trap.tracer.stops import Stops
 from appswitch.trap.tracer.tracees import Tracees
 
@@ -136,7 +136,7 @@ class Examinations:
         """Ask a thread at the entry of a call for its handlers. Return False if the caller must detach from it."""
         probe = self._probes.pop(tid)
         self.interrupts.cancel(tid)
-        call = HeldCall(tid, stops, entering=True)
+        call = StoppedCall(tid, stops, entering=True)
         handlers = handler_probes.ask(call, self._filters)
         is_kept = self._conclude(tid, probe, handlers)
         if is_kept:

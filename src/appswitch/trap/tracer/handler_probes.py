@@ -14,7 +14,7 @@ from appswitch.linux.process import procmem
 from appswitch.linux.process.program_processes import status_numbers
 from appswitch.model.serving.signal_handlers import RECURRING_SIGNALS
 from appswitch.trap.tracer import injection
-from appswitch.trap.tracer.stopped_call import HeldCall
+from appswitch.trap.tracer.stopped_call import StoppedCall
 
 #: The kernel's struct sigaction: the handler, its flags, the restorer and a mask.
 _ACTION = struct.Struct("=QQ16x")
@@ -35,7 +35,7 @@ def can_ask(pid: int, filters: int) -> bool:
     return max(status_numbers(pid, b"Seccomp_filters:"), default=math.inf) <= filters
 
 
-def ask(call: HeldCall, filters: int) -> HandlerMasks | None:
+def ask(call: StoppedCall, filters: int) -> HandlerMasks | None:
     """Return the handlers of a thread that has stopped at the entry of `call`, or None if it cannot be asked.
 
     The caller must then return the thread to that call.

@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from appswitch.linux.arch import NR
 from appswitch.linux.process import pidfd, procmem
 from appswitch.linux.sockets.view import view
-from appswitch.trap.tracer.stopped_call import HeldCall
+from appswitch.trap.tracer.stopped_call import StoppedCall
 
 # The thread's calls use this much of its stack: a struct msghdr, space for one SCM_RIGHTS message, and an int[2].
 _HEADER, _RIGHTS, _PAIR = struct.Struct("=32xQQ8x"), struct.Struct("=Q8xi4x"), struct.Struct("=ii")
@@ -22,7 +22,7 @@ _SPARE_FDS = 3
 _EMFILE = errno.EMFILE, os.strerror(errno.EMFILE)
 
 
-def install(call: HeldCall, ours: int, target: int | None, cloexec: bool) -> int:
+def install(call: StoppedCall, ours: int, target: int | None, cloexec: bool) -> int:
     """Put a copy of `ours` at the thread's `target`, or its lowest free number, and return that. Raises OSError."""
     try:
         return _install(call, ours, target, cloexec, None)
@@ -33,7 +33,7 @@ def install(call: HeldCall, ours: int, target: int | None, cloexec: bool) -> int
         return _install(call, ours, target, cloexec, limit)
 
 
-def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit: int | None) -> int:
+def _install(call: StoppedCall, ours: int, target: int | None, cloexec: bool, limit: int | None) -> int:
     """Make one attempt. `limit` is the program's own RLIMIT_NOFILE while that is raised, and otherwise None."""
     with scratch(call) as address:
         rights_address, pair_address = address + _HEADER.size, address + _HEADER.size + _RIGHTS.size
@@ -76,7 +76,7 @@ def _send(tid: int, number: int, ours: int) -> None:
         os.close(copy)
 
 
-def _close(call: HeldCall, numbers: list[int]) -> None:
+def _close(call: StoppedCall, numbers: list[int]) -> None:
     if len(numbers) > 1 and numbers[-1] - numbers[0] == len(numbers) - 1:
         with suppress(OSError):  # the program's own seccomp filter may forbid this call
             call.execute(NR.close_range, numbers[0], numbers[-1], 0)
@@ -86,7 +86,7 @@ def _close(call: HeldCall, numbers: list[int]) -> None:
 
 
 @contextmanager
-def scratch(call: HeldCall) -> Iterator[int]:
+def scratch(call: StoppedCall) -> Iterator[int]:
     """Borrow memory next to the stack pointer. It is restored, because x86-64 programs keep data just below it."""
     address = call.registers.sp - _SCRATCH_SIZE
     try:
@@ -102,7 +102,7 @@ def scratch(call: HeldCall) -> Iterator[int]:
 
 
 @contextmanager
-def _raised_limit(call: HeldCall) -> Iterator[int]:
+def _raised_limit(call: StoppedCall) -> Iterator[int]:
     """Raise the thread's descriptor limit for the temporary descriptors. Yields the program's own limit."""
     soft, hard = _exchange_limit(call, None)
     try:
@@ -115,7 +115,7 @@ def _raised_limit(call: HeldCall) -> Iterator[int]:
         _exchange_limit(call, (soft, hard))
 
 
-def _exchange_limit(call: HeldCall, new: tuple[int, int] | None) -> tuple[int, int]:
+def _exchange_limit(call: StoppedCall, new: tuple[int, int] | None) -> tuple[int, int]:
     """Have the thread set its RLIMIT_NOFILE, unless `new` is None. Returns the previous one."""
     with scratch(call) as address:
         procmem.write_unchecked(call.tid, address, _LIMIT.pack(*new or (0, 0)))

@@ -26,7 +26,7 @@ from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR
 from appswitch.trap.tracer import injection
 from appswitch.trap.tracer.blocking_calls import interruption_of
 from appswitch.trap.tracer.restarts import Restarts
-from appswitch.trap.tracer.stopped_call import HeldCall
+from appswitch.trap.tracer.stopped_call import StoppedCall
 from appswitch.trap.tracer.stops import Stops
 
 # EXITKILL: a program without its tracer could attach one of its own, and let its calls through.
@@ -56,13 +56,13 @@ class OpenCalls:
     """The unanswered calls. A worker treats a call as pending while its id is in its slot of the shared memory."""
 
     def __init__(self) -> None:
-        self.by_thread: dict[int, HeldCall] = {}
-        self.by_id: dict[int, HeldCall] = {}
+        self.by_thread: dict[int, StoppedCall] = {}
+        self.by_id: dict[int, StoppedCall] = {}
         self._slots = memoryview(mmap.mmap(-1, 8 * protocol.SLOTS)).cast("Q")
         self._free: list[int] = []
         self._serials = itertools.count(1)
 
-    def add(self, call: HeldCall) -> bool:
+    def add(self, call: StoppedCall) -> bool:
         """Assign a call a new id. Returns False if no slot is free."""
         slot = self._free.pop() if self._free else len(self.by_id)
         if slot >= protocol.SLOTS:
@@ -71,11 +71,11 @@ class OpenCalls:
         self.by_thread[call.tid] = self.by_id[call.id] = call
         return True
 
-    def withdraw(self, call: HeldCall) -> None:
+    def withdraw(self, call: StoppedCall) -> None:
         """Clear a call's slot, so that the worker sees it as gone."""
         self._slots[call.id % protocol.SLOTS] = 0
 
-    def remove(self, call: HeldCall) -> None:
+    def remove(self, call: StoppedCall) -> None:
         if self.by_id.pop(call.id, None) is not None:
             del self.by_thread[call.tid]
             self.withdraw(call)
@@ -117,7 +117,7 @@ class Tracer:
         self._installed = 0
         self._stops, self._calls = Stops(self._on_gone), OpenCalls()
         #: The calls that have not been sent to the worker yet.
-        self._unsent: deque[HeldCall] = deque()
+        self._unsent: deque[StoppedCall] = deque()
         self._timers = Timers()
         self._restarts = Restarts(self._timers)
         #: The real last argument of each thread that repeats its call with PROCEED_MARK, which the filter lets pass.
@@ -165,13 +165,13 @@ class Tracer:
             if tid in self._marked:
                 ptrace.request(ptrace.SYSCALL, tid)
             else:
-                self._hold(HeldCall(tid, self._stops, entering=True))
+                self._on_trapped(StoppedCall(tid, self._stops, entering=True))
         elif (call := self._calls.by_thread.get(tid)) is not None:
             self._on_interruption(call)
         elif code == ptrace.SYSCALL_STOP:
             self._on_syscall(tid)
         elif code == signal.SIGSYS and ptrace.seccomp_data(tid) == SIGNAL_DATA:
-            self._hold(HeldCall(tid, self._stops, entering=False))
+            self._on_trapped(StoppedCall(tid, self._stops, entering=False))
         elif event in (0, ptrace.EVENT_STOP) and self._restarts.on_signal(tid, number, is_event=bool(event)):
             pass
         elif event == ptrace.EVENT_STOP and number != signal.SIGTRAP:
@@ -187,7 +187,7 @@ class Tracer:
         else:
             ptrace.request(ptrace.CONT, tid)
 
-    def _hold(self, call: HeldCall) -> None:
+    def _on_trapped(self, call: StoppedCall) -> None:
         if not self._linked:
             self._finish(call, -errno.ENOSYS)  # as the kernel does when a seccomp listener is closed
         elif call.names_closed_descriptor():
@@ -198,7 +198,7 @@ class Tracer:
         else:
             self._finish(call, -errno.ENOBUFS)
 
-    def _on_interruption(self, call: HeldCall) -> None:
+    def _on_interruption(self, call: StoppedCall) -> None:
         """Handle a signal that has woken a parked call. An answer that is already on its way still wins."""
         if call.park_again():
             return
@@ -218,22 +218,22 @@ class Tracer:
             call.gone = True
             self._release(call)
 
-    def _release(self, call: HeldCall) -> None:
+    def _release(self, call: StoppedCall) -> None:
         self._calls.remove(call)
         self._timers.cancel(call.timer)
 
-    def _park_later(self, call: HeldCall) -> None:
+    def _park_later(self, call: StoppedCall) -> None:
         self._timers.cancel(call.timer)
         delay = _STALLED_AFTER if call.interruption == -ERESTARTNOINTR else _PARK_AFTER
         call.timer = self._timers.call_later(delay, partial(self._park, call))
 
-    def _park(self, call: HeldCall) -> None:
+    def _park(self, call: StoppedCall) -> None:
         if call.interruption == -ERESTARTNOINTR:  # a blocking call must be interruptible even if its worker is stuck
             call.interruption = interruption_of(call.tid, call.registers)
         with suppress(ProcessLookupError):
             call.park()
 
-    def _on_waiting(self, call: HeldCall) -> None:
+    def _on_waiting(self, call: StoppedCall) -> None:
         """Let signals reach a call that the worker has left waiting, if they would do so natively."""
         if call.interruption == -ERESTARTNOINTR and not call.parked:
             call.interruption = interruption_of(call.tid, call.registers)
@@ -310,12 +310,12 @@ class Tracer:
         for call in list(self._calls.by_id.values()):
             self._finish(call, -errno.ENOSYS)
 
-    def _finish_if_installed(self, call: HeldCall) -> None:
+    def _finish_if_installed(self, call: StoppedCall) -> None:
         """Answer an open call that has its new descriptor, because repeating it would leak that."""
         if call.new_descriptor is not None and call.id in self._calls.by_id:
             self._finish(call, call.new_descriptor)
 
-    def _finish(self, call: HeldCall, result: int | None) -> None:
+    def _finish(self, call: StoppedCall, result: int | None) -> None:
         """Answer the call, or let it proceed if `result` is None."""
         if call.gone:
             return
@@ -327,7 +327,9 @@ class Tracer:
                 self._marked[call.tid] = call.registers.arguments[-1]
         self._release(call)
 
-    def _install(self, call: HeldCall | None, serial: int, fds: list[int], target: int | None, cloexec: bool) -> None:
+    def _install(
+        self, call: StoppedCall | None, serial: int, fds: list[int], target: int | None, cloexec: bool
+    ) -> None:
         """Install the descriptor in `fds` at `target`. Without a target, its new number is the call's result."""
         self._installed, result = serial, -errno.ENOENT
         if call is not None:

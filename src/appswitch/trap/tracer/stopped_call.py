@@ -20,7 +20,7 @@ _ALL_SIGNALS, _INT_MASK = (1 << 64) - 1, (1 << 32) - 1
 _TOO_MANY = -1
 
 
-class HeldCall:
+class StoppedCall:
     """A call stopped before (`entering`) or after its entry. Methods raise ProcessLookupError if it is killed."""
 
     def __init__(self, tid: int, stops: Stops, *, entering: bool) -> None:

@@ -7,7 +7,7 @@ another host, and `egress` the outside. `gateway` and `proxy` reach it through o
 `pod_network` serves pods when another node's real ports are blocked. `full_queue` has the connects that wait for
 space in an accept queue, and `backlogged_connects` those of them that have a placeholder.
 
-A connect() that needs an answer from the network first runs in `background`. The program holds a *placeholder*
+A connect() that needs an answer from the network first runs in `background`. The program has a *placeholder*
 meanwhile, a TCP socket that stays in SYN_SENT, and gets the real socket when it asks for the result. If it never asks,
 the gateway process splices the two. Such a connect is `detached` from its call, so a transport has a second form for
 it, named `dial`.

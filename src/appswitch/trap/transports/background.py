@@ -1,4 +1,4 @@
-"""A connect() that the worker completes on its own socket, while the program holds a *placeholder* in SYN_SENT.
+"""A connect() that the worker completes on its own socket, while the program has a *placeholder* in SYN_SENT.
 
     PENDING ──succeed──> READY ──the program asks for the result──> it gets the real socket
        │ fail              └────it writes, or does not ask────────> the gateway process forwards data ("splices")
@@ -6,7 +6,7 @@
 
 A descriptor can be replaced only during a trapped call. A blocking connect() is one, and so are the two ways to ask for
 the result of a non-blocking one: getsockopt(SO_ERROR), and another connect(). A non-blocking connect() can also be
-*held* for a moment, so that a program which never asks gets the real socket in that very call.
+parked for a moment, so that a program which never asks gets the real socket in that very call.
 
 Only the process that asks could get the real socket. So the data is also copied if the program has forked meanwhile.
 
@@ -100,7 +100,7 @@ class BackgroundConnect(DetachedConnect):
         self._finder, self._port, self._peer = finder, port, peer
         self._real: _socket.socket | None = None
         self._waiting: list[WaitingCall] = []
-        self._held: WaitingCall | None = None
+        self._briefly_parked: WaitingCall | None = None
         self._readers: set[int] = set()  # the threads that were blocked reading the placeholder
         self._code = self._handle = 0
         self._ready_since = 0.0
@@ -154,20 +154,20 @@ class BackgroundConnect(DetachedConnect):
         self.bound_address = attempt.bound_address
         return self
 
-    def hold(self, call: Call, deadline: float, on_timeout: Callable[[], object]) -> None:
+    def park_briefly(self, call: Call, deadline: float, on_timeout: Callable[[], object]) -> None:
         """Delay the EINPROGRESS of a non-blocking connect() until the outcome is known, or until the deadline."""
 
         def time_out() -> None:
             on_timeout()
             self.worker.handle(self._resume, self.program, call)
 
-        self._held = self._park(self.program, call, math.inf)
-        self._held.until(deadline, time_out)
+        self._briefly_parked = self._park(self.program, call, math.inf)
+        self._briefly_parked.until(deadline, time_out)
 
     def prepare_for_restart(self) -> None:
         """Leave nothing that the next worker could not recover, which is only a pending connect and a blocking call."""
-        if self._held is not None:
-            self._held.answer(errno.EINPROGRESS)
+        if self._briefly_parked is not None:
+            self._briefly_parked.answer(errno.EINPROGRESS)
         self.splice(WORKER_RESTARTED)
 
     def is_still_wanted(self) -> bool:
@@ -361,7 +361,7 @@ class BackgroundConnect(DetachedConnect):
         with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
             if cookie_of(attempt.sock) != self.end.cookie:
                 raise Failure(errno.EBADF)  # another thread has replaced the descriptor
-            if self._held is not None and self._held.call is call:
+            if self._briefly_parked is not None and self._briefly_parked.call is call:
                 if self.state is BackgroundState.READY:
                     self._hand_over(attempt)
                 program.answer(call, errno.EINPROGRESS)  # the program learns the outcome in its usual way

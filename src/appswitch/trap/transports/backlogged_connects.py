@@ -1,7 +1,8 @@
 """Keeps a TCP connect in progress while its server's accept queue is full, as the kernel does by dropping its SYN.
 
-The program holds a placeholder (`background`), so its own timeout can fire, and it cannot send. No connection exists
-yet, so the server never sees a client that has given up. Whenever there may be space, the connect is routed anew.
+Such a connect is *backlogged*. The program has a placeholder (`background`), so its own timeout can fire, and it cannot
+send. No connection exists yet, so the server never sees a client that has given up. Whenever there may be space, the
+connect is routed anew.
 """
 
 import errno

@@ -95,7 +95,7 @@ def _wait(
     if has_room and backlogged_connects.begin(attempt, row, addresses, reroute, interrupt=interrupt):
         return
     if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
-        tcp.connect(attempt, partial(_hold_connection, attempt, row), addresses, interrupt=interrupt)
+        tcp.connect(attempt, partial(_retain_connection, attempt, row), addresses, interrupt=interrupt)
     else:
         if (tracer := attempt.program.signal_tracer) is not None:
             tracer.on_full_queue(attempt.cookie)
@@ -105,7 +105,7 @@ def _wait(
         worker.backlog_waiters.wait(row.cookie, lambda: parked.resume(retry))
 
 
-def _hold_connection(attempt: Attempt, row: Service, server_fd: int, addresses: ConnectionAddresses) -> None:
+def _retain_connection(attempt: Attempt, row: Service, server_fd: int, addresses: ConnectionAddresses) -> None:
     """Keep the caller's new TCP connection until the queue has space, and then answer the calls of `wait_again`."""
     worker, cookie = attempt.worker, attempt.cookie
 
@@ -168,7 +168,7 @@ class QueuedConnect:
         self._wait_for_space()
 
     def _wait_for_space(self) -> None:
-        self.worker.backlog_waiters.hold(self.row, self.theirs.fileno(), self.addresses, self._retry)
+        self.worker.backlog_waiters.retain(self.row, self.theirs.fileno(), self.addresses, self._retry)
 
     def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         """Park a blocking connect() on this socket until the outcome is known."""
@@ -266,7 +266,7 @@ def _deliver_later(
 
     if addresses.kind == TCP:
         reset_on_close(view(fd))  # as in the queue itself (`handoff.send`)
-    worker.backlog_waiters.hold(row, fd, addresses, retry)
+    worker.backlog_waiters.retain(row, fd, addresses, retry)
 
 
 def _has_given_up(fd: int) -> bool:

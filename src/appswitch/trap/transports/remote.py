@@ -6,7 +6,7 @@ next one, even after the program has received it; `dialer.more` says that one is
 decision. The *compiled core* is the worker's C fast path, which starts common connects and leaves the difficult ones to
 this file.
 
-Few non-blocking clients tolerate seeing the first instance's error. All others hold a placeholder until an instance has
+Few non-blocking clients tolerate seeing the first instance's error. All others have a placeholder until an instance has
 answered (`inspection.failover_clients`).
 """
 
@@ -57,9 +57,9 @@ from appswitch.trap.worker import Worker
 _FASTOPEN_NO_COOKIE = 34  # linux/tcp.h
 #: Seconds that getsockopt(SO_ERROR) may wait for the next instance. That covers a LAN, and stalls no event loop.
 FAILOVER_GRACE = 0.005
-#: Seconds for which a non-blocking connect() may be held, so that its client gets the real socket at once.
-MAX_HOLD = 0.005
-#: After this many holds in a row have timed out, connects to that host are not held until one is quick again.
+#: Seconds for which a non-blocking connect() may be parked, so that its client gets the real socket at once.
+MAX_PARK_TIME = 0.005
+#: After this many parked connects in a row have timed out, none to that host is parked until one is quick again.
 MAX_SLOW_HANDSHAKES = 3
 #: The maximum number of further ClusterIP endpoints that one socket may fail over to.
 MAX_FAILOVERS = 3
@@ -116,23 +116,25 @@ def _continue_in_background(
     is_nonblocking_connect = attempt.call.nr == NR.connect and bool(attempt.open_flags() & os.O_NONBLOCK)
     will_ask = not is_nonblocking_connect or clients.reads_error(client)
     peer = attempt.worker.hosts.peer(dialer.row.real[0])
-    is_held = not will_ask and peer.slow_handshakes < MAX_SLOW_HANDSHAKES
+    parks = not will_ask and peer.slow_handshakes < MAX_SLOW_HANDSHAKES
     with ExitStack() as on_failure:
         on_failure.callback(sock.close)
         connect = (
-            BackgroundConnect.install(attempt, addresses) if is_held else BackgroundConnect.begin(attempt, addresses)
+            BackgroundConnect.install(attempt, addresses) if parks else BackgroundConnect.begin(attempt, addresses)
         )
         on_failure.pop_all()
     if is_nonblocking_connect:
         connect.will_ask = will_ask
         connect.on_copied = partial(clients.on_copied, client)
     dial = _BackgroundDial(connect, dialer, sock)
-    if is_held:
-        connect.hold(attempt.call, time.monotonic() + MAX_HOLD, partial(_on_hold_timeout, connect, dial, peer))
+    if parks:
+        connect.park_briefly(
+            attempt.call, time.monotonic() + MAX_PARK_TIME, partial(_on_park_timeout, connect, dial, peer)
+        )
     dial.check()
 
 
-def _on_hold_timeout(connect: BackgroundConnect, dial: _BackgroundDial | None, peer: Peer) -> None:
+def _on_park_timeout(connect: BackgroundConnect, dial: _BackgroundDial | None, peer: Peer) -> None:
     if dial is not None and connect.state is BackgroundState.PENDING:
         dial.check()  # the worker may have been too busy to notice the answer
     peer.slow_handshakes = peer.slow_handshakes + 1 if connect.state is BackgroundState.PENDING else 0
@@ -295,8 +297,8 @@ def take_over_placeholder(worker: Worker, core: CorePlaceholder) -> BackgroundCo
         dialer.handed_over = False
         dial = _BackgroundDial(connect, dialer, real)
     if core.waiter is not None and core.waiter.is_pending():
-        on_timeout = partial(_on_hold_timeout, connect, dial, worker.hosts.peer(core.rows[0].real[0]))
-        core.waiter.resume(partial(connect.hold, core.call, core.started + MAX_HOLD, on_timeout))
+        on_timeout = partial(_on_park_timeout, connect, dial, worker.hosts.peer(core.rows[0].real[0]))
+        core.waiter.resume(partial(connect.park_briefly, core.call, core.started + MAX_PARK_TIME, on_timeout))
     if dial is not None:
         dial.check()
     elif core.ready_since is not None:
@@ -414,7 +416,7 @@ class _BackgroundDial:
             self._connect.fail(outcome)
         else:
             worker, dialer = self._connect.worker, self._dialer
-            if time.monotonic() - dialer.started_at < MAX_HOLD:
+            if time.monotonic() - dialer.started_at < MAX_PARK_TIME:
                 worker.hosts.peer(dialer.row.real[0]).slow_handshakes = 0
             worker.counters.add("remote")
             self._connect.succeed(self._sock)

@@ -60,23 +60,23 @@ def connect_undecided(
     destination: bytes,
     port: int,
     likely: Service | None,
-    hold: Callable[[int, ConnectionAddresses], None],
+    retain: Callable[[int, ConnectionAddresses], None],
 ) -> None:
-    """Connect to loopback before the server is chosen. `hold` gets an end for any server, sized for `likely`."""
+    """Connect to loopback before the server is chosen. `retain` gets an end for any server, sized for `likely`."""
     if not isinstance(client, Attempt):
         with client.local_connection([likely] if likely else []) as (end, complete):
-            hold(end.fileno(), ConnectionAddresses(REMOTE, *client.end.local, destination, port))
+            retain(end.fileno(), ConnectionAddresses(REMOTE, *client.end.local, destination, port))
             complete()
         return
     if likely is not None:
         client.dual, client.window = likely.dual, read_window(likely.cookie)
     addresses = client.note(TCP, client.bound_source(destination) or destination, destination, port)
     if not client.is_native:
-        _connect_by_pair(client, hold, addresses, interrupt=False)
+        _connect_by_pair(client, retain, addresses, interrupt=False)
         client.program.answer(client.call, _result_of_pair(client))
         return
     code, theirs = acceptors.connect(client, addresses)
-    _register_and_deliver(client, theirs, hold, addresses, in_progress=False)
+    _register_and_deliver(client, theirs, retain, addresses, in_progress=False)
     client.program.answer(client.call, code)
 
 

@@ -1,7 +1,7 @@
 """Preserves the present contents of files, for this process and those that it forks.
 
 Copies go into an *archive*, a file without a name. A compiled extension is large, and can only be loaded from a file of
-its own, so it is held open instead. That preserves it unless it is overwritten in place, which installers do not do.
+its own, so it is kept open instead. That preserves it unless it is overwritten in place, which installers do not do.
 """
 
 import errno
@@ -57,7 +57,7 @@ class PinnedFile(NamedTuple):
         return contents
 
     def loadable_path(self) -> str:
-        """Return a path from which a held file can be loaded. Raises OSError if its contents are lost."""
+        """Return a path from which a file that is kept open can be loaded. Raises OSError if its contents are lost."""
         if self.is_in_place():
             return self.path  # the libraries that it needs may be named relative to this
         if fingerprint(self.fd) != self.original:
@@ -80,16 +80,16 @@ class Index:
         return PinnedFile(path, original and tuple(original), fd, offset)
 
 
-def take(copied: Collection[str], held: Collection[str]) -> dict[str, PinnedFile]:
+def take(copied: Collection[str], kept_open: Collection[str]) -> dict[str, PinnedFile]:
     """Pin the files, and return them by path. One that cannot be preserved is usable only while it stays in place."""
-    return {file.path: file for file in (*_copy_all(copied), *map(_hold, held))}
+    return {file.path: file for file in (*_copy_all(copied), *map(_keep_open, kept_open))}
 
 
 def descriptors(files: Collection[PinnedFile]) -> frozenset[int]:
     return frozenset(file.fd for file in files) - {_NO_FD}
 
 
-def _hold(path: str) -> PinnedFile:
+def _keep_open(path: str) -> PinnedFile:
     try:
         fd = os.open(path, os.O_RDONLY)
     except OSError:

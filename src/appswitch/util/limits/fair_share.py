@@ -16,28 +16,28 @@ class FairShare:
         self._free = limit
         self._reserve = limit // 8
         self._small_share = max(1, min(_SMALL_SHARE, self._reserve))
-        self._held = Counter[Hashable]()
+        self._used = Counter[Hashable]()
 
     def take(self, owner: Hashable, units: int, spare: int = 0) -> bool:
         """Give the units to the owner if its share allows that, and return whether it does.
 
         The share is that of a resource with `spare` fewer units, so a request with less `spare` still succeeds later.
         """
-        held = self._held[owner]
-        if units > self._free or held >= max(self._small_share, _RATIO * (self._free - self._reserve - spare)):
+        used = self._used[owner]
+        if units > self._free or used >= max(self._small_share, _RATIO * (self._free - self._reserve - spare)):
             return False
-        self._held[owner] += units
+        self._used[owner] += units
         self._free -= units
         return True
 
     def release(self, owner: Hashable, units: int) -> None:
         """Take back units of an owner, unless it has been forgotten."""
-        if self._held[owner] > units:
-            self._held[owner] -= units
+        if self._used[owner] > units:
+            self._used[owner] -= units
             self._free += units
         else:
             self.forget(owner)
 
     def forget(self, owner: Hashable) -> None:
         """Take back all units of an owner."""
-        self._free += self._held.pop(owner, 0)
+        self._free += self._used.pop(owner, 0)

@@ -1,6 +1,6 @@
 """`appswitch app attach`: shows the output of running parts, and passes typed lines to them, as to a debugger.
 
-If a start command has a terminal, this command shows that instead, and passes on every key. It never holds the
+If a start command has a terminal, this command shows that instead, and passes on every key. It never sustains the
 application, so leaving it stops nothing.
 """
 

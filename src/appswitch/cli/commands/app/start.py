@@ -68,7 +68,7 @@ def up(values: Values, args: list[str]) -> int:
 
 
 def _run_setup(line: str, change: CopyChange, options: DeployOptions) -> StartRequest:
-    """Run a setup command in the copy, before any part. Return the request that still holds the copy."""
+    """Run a setup command in the copy, before any part. Return the request that still sustains the copy."""
     request = StartRequest(change._replace(intent=Intent.RUN, keys=[]), options)
     session = request.open(lambda _, lines: request.errors.lines(lines))
     print_stderr(f"setting up {change.plan.name} with `{logs.clean(line)}`")

@@ -20,7 +20,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 
 @dataclass(eq=False, repr=False)
-class HeldPorts:
+class AssignedPorts:
     """`save` stores a program's entry for the next supervisor."""
 
     _context: SupervisorContext
@@ -32,8 +32,8 @@ class HeldPorts:
 
         Without `names_holder`, the reason names no other program, because one in a sandbox may read it.
         """
-        held_count, entries = len(entry.places), self._context.registry.entries.values()
-        if held_count + len(places) > 2 * MAX_PORTS_PER_PROGRAM:
+        earlier_count, entries = len(entry.places), self._context.registry.entries.values()
+        if earlier_count + len(places) > 2 * MAX_PORTS_PER_PROGRAM:
             return f"a program can have at most {MAX_PORTS_PER_PROGRAM} ports of the host"
         self._idle_ports.give_up(places)
         try:
@@ -42,7 +42,9 @@ class HeldPorts:
             log.debug("%s does not get port %d: %s", entry.identity.label, places[0].host_port, refusal)
             return published_ports.why_unavailable(entry, places, entries if names_holder else None)
         self._save(entry)
-        self._send(entry, messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:]))
+        self._send(
+            entry, messages.OpenPorts(entry.number, entry.places[earlier_count:], entry.fds["ports"][earlier_count:])
+        )
         return None
 
     def release(self, entry: ProgramEntry, places: list[PublishedSocket]) -> list[int]:

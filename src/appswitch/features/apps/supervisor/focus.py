@@ -17,7 +17,7 @@ from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import InheritRank, ReportCheckouts, ReportPartPorts, ReserveNames, SetFocus
 from appswitch.features.apps.supervisor import focus_ports, stale_connections
-from appswitch.features.apps.supervisor.assigned_ports import HeldPorts
+from appswitch.features.apps.supervisor.assigned_ports import AssignedPorts
 from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.features.apps.supervisor.idle_ports import IdlePorts
 from appswitch.features.apps.supervisor.program_ports import ProgramPorts
@@ -59,9 +59,9 @@ class Focus:
         self._context, self._loop = context, context.loop
         self.barrier = WorkerBarrier(context)
         self.idle_ports = IdlePorts(context, self.barrier, lambda: self._timer.start(0))
-        self._held = HeldPorts(context, save, self.idle_ports)
-        self._ports = FocusPorts(self._held)
-        self.program_ports = ProgramPorts(context, self._held)
+        self._assigned = AssignedPorts(context, save, self.idle_ports)
+        self._ports = FocusPorts(self._assigned)
+        self.program_ports = ProgramPorts(context, self._assigned)
         self._state = FocusState()
         self._stored = self._state.document()
         self._timer = Timer(self._loop, self.update)
@@ -148,7 +148,7 @@ class Focus:
         """Take a port from a program whose options no longer have it."""
         if (copy := self._state.find(entry.copy)) is not None:
             copy.give_up([opened.host_port])  # the update renews the claim of any other program
-        fds = self._held.release(entry, [place for place in opened.places() if place in entry.places])
+        fds = self._assigned.release(entry, [place for place in opened.places() if place in entry.places])
         self.barrier.wait(partial(self._loop.close_later, fds))
         self.update()
 

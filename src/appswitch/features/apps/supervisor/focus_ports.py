@@ -6,7 +6,7 @@ which a program holds for as long as it listens on that port and its copy forwar
 
 from dataclasses import dataclass
 
-from appswitch.features.apps.supervisor.assigned_ports import HeldPorts
+from appswitch.features.apps.supervisor.assigned_ports import AssignedPorts
 from appswitch.model.apps.focus import CopyKey, FocusState, RankedCopy
 from appswitch.model.apps.opening import Opening
 from appswitch.model.options.exposure import PublishedSocket
@@ -45,7 +45,7 @@ def listening(table: Table, entries: list[ProgramEntry]) -> Listening:
 class FocusPorts:
     """Decides for the programs of copies, and records in each copy what it has got."""
 
-    _held: HeldPorts
+    _assigned: AssignedPorts
 
     def revoke(self, state: FocusState, members: Members, wanted: dict[CopyKey, Listening]) -> list[int]:
         """Take ports from the programs that may no longer have them. Return their sockets, for the caller to close."""
@@ -58,7 +58,7 @@ class FocusPorts:
                 for places in (item.places() for item in entry.options.expose):
                     if any(uid == copy.uid and demand.overlaps(place) for uid, demand in demands for place in places):
                         lost += [place for place in places if place in entry.places]
-                fds += self._held.release(entry, lost)
+                fds += self._assigned.release(entry, lost)
             for item in (item for entry in entries for item in entry.options.expose):
                 if state.rival(copy.key, item.places()) is None:
                     demands += [(copy.uid, place) for place in item.places()]
@@ -98,7 +98,7 @@ class FocusPorts:
     def _add(self, copy: RankedCopy, entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
         """Bind one port for a program, and pass it to its worker. If that is impossible, record why."""
         port = places[0].host_port
-        if (reason := self._held.add(entry, places, names_holder=True)) is not None:
+        if (reason := self._assigned.add(entry, places, names_holder=True)) is not None:
             copy.taken[port] = reason
             return False
         copy.taken.pop(port, None)

@@ -35,7 +35,7 @@ class IdlePorts:
         self._unavailable: set[int] = set()
 
     def update(self, users: Mapping[int, int]) -> None:
-        """Hold those of these ports that no program has or is about to get. `users` maps each to the one who asks."""
+        """Bind those of these ports that no program has or is about to get. `users` maps each to the one who asks."""
         entries = self._context.registry.entries.values() if users else ()
         taken = [place for entry in entries for place in _places_of(entry) if place.host_port in users]
         wanted = {port for port in users if not _overlap(Opening(port, port).places(), taken)}
@@ -46,7 +46,7 @@ class IdlePorts:
             self._open(port, users[port])
 
     def give_up(self, places: Iterable[PublishedSocket]) -> None:
-        """Free these places for a program. They are held again if it does not take them."""
+        """Free these places for a program. They are bound again if it does not take them."""
         for place in places:
             if _overlap([place], self._sockets.get(place.host_port, ())):
                 self._close(place.host_port)

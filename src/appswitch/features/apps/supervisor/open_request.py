@@ -71,8 +71,8 @@ class OpenRequests:
         """Bind the port's host addresses (`places`), record them, and pass the sockets to the worker process."""
         context, entries = self._context, self._context.registry.entries.values()
         options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
-        is_held = not set(wanted.places()).isdisjoint(entry.places)  # it may have been forwarded so far
-        if is_held and options == entry.options:
+        has_port = not set(wanted.places()).isdisjoint(entry.places)  # it may have been forwarded so far
+        if has_port and options == entry.options:
             return  # it is already open
         self._focus.check_url(entry)
         with closing(Table(context.run_dir.table)) as table:
@@ -80,15 +80,17 @@ class OpenRequests:
         conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
         if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
             self._remove(ended)
-        held_count = len(entry.places)
-        if not is_held:
+        earlier_count = len(entry.places)
+        if not has_port:
             self._focus.idle_ports.give_up(wanted.places())
             published_ports.add_or_skip(entry, wanted.places(), entries, uid)
         try:
             self._record(entry, options)
         except Refusal:
-            context.loop.close_later(published_ports.release(entry, entries, keep=held_count))
+            context.loop.close_later(published_ports.release(entry, entries, keep=earlier_count))
             raise
-        added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds.get("ports", [])[held_count:])
+        added = messages.OpenPorts(
+            entry.number, entry.places[earlier_count:], entry.fds.get("ports", [])[earlier_count:]
+        )
         context.children.send(context.roles.workers[entry.worker], added, entry.number)
         self._focus.update()

@@ -5,7 +5,7 @@ user reaches at a port.
 """
 
 from appswitch.control.channel import messages
-from appswitch.features.apps.supervisor.assigned_ports import HeldPorts
+from appswitch.features.apps.supervisor.assigned_ports import AssignedPorts
 from appswitch.model.apps import forwarding
 from appswitch.model.apps.focus import FocusState
 from appswitch.model.apps.forwarding import UserPort
@@ -24,9 +24,9 @@ _Listener = tuple[int, int]
 class ProgramPorts:
     """The forwarded ports of the programs that belong to no copy."""
 
-    def __init__(self, context: SupervisorContext, held: HeldPorts) -> None:
+    def __init__(self, context: SupervisorContext, assigned: AssignedPorts) -> None:
         self._context = context
-        self._held = held
+        self._assigned = assigned
         #: Why a listener cannot have the machine's port. That is not tried again, or the port would be taken from a
         #: server of the machine while that restarts.
         self._unavailable: dict[_Listener, str] = {}
@@ -57,7 +57,9 @@ class ProgramPorts:
         of_applications = state.winners()
         assigned = forwarding.assign(wanted, previous, of_applications)
         self._outranked = {
-            (number, port[1]): forwarding.HELD_BY_APPLICATION if port in of_applications else forwarding.HELD_BY_PROGRAM
+            (number, port[1]): forwarding.TAKEN_BY_APPLICATION
+            if port in of_applications
+            else forwarding.TAKEN_BY_PROGRAM
             for port, number in wanted
             if assigned.get(port) != number
         }
@@ -70,7 +72,7 @@ class ProgramPorts:
             uid = entry.identity.uid
             lost = [place for place in entry.forwarded_places if forwards.get((uid, place.host_port)) != entry.number]
             if lost:
-                self._context.loop.close_later(self._held.release(entry, lost))
+                self._context.loop.close_later(self._assigned.release(entry, lost))
         if forwards != assigned:
             table.set_forwards(forwards)
         return forwards == assigned  # otherwise the next program in line may be able to have the port
@@ -78,7 +80,7 @@ class ProgramPorts:
     def _open(self, entry: ProgramEntry, port: int) -> bool:
         """Make sure that a program has the machine's port. If that is impossible, record why and return False."""
         places = Opening(port, port).places()
-        if places[0] not in entry.places and (reason := self._held.add(entry, places, names_holder=False)):
+        if places[0] not in entry.places and (reason := self._assigned.add(entry, places, names_holder=False)):
             self._unavailable[entry.number, port] = reason
             return False
         return True

@@ -10,6 +10,6 @@ plain `localhost`, and `edited_starts` delivers the connections whose first byte
 `program_urls` is a second extension, for the URLs that programs use. `url_connects` selects their connects, and
 `url_delivery` hands them over. `waiting_clients` has what both extensions need to peek at a client and to refuse it.
 
-`forwarded_listeners` is a third extension. With `run --forward`, it holds listen() until the machine's port is open.
+`forwarded_listeners` is a third extension. With `run --forward`, it parks listen() until the machine's port is open.
 `listener_reports` is the last one. It tells a runner when one of its parts listens.
 """

@@ -1,4 +1,4 @@
-"""Holds the listen() of a program with `--forward` until the supervisor has opened that port of the machine."""
+"""Parks the listen() of a program with `--forward` until the supervisor has opened that port of the machine."""
 
 import time
 from functools import partial

@@ -17,7 +17,7 @@ A `row` describes a listener.
 A silent client may wait for its server's greeting, or be a browser's spare connection that will name any host later. So
 the focused server first gets a *stand-in* connection, which the client is spliced to if the server speaks.
 
-A client's FIN is held off until its user is known, or is not needed (`peer/client_users.py`).
+A client's FIN is dropped until its user is known, or is not needed (`peer/client_users.py`).
 
 The program sees a loopback client of its listener's family.
 """
@@ -137,8 +137,8 @@ class OpenedPorts(WorkerExtension):
 
     def _add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
         """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
-        if not previous_release.HOLDS_ENDS:
-            fin_filter.hold(fd)
+        if not previous_release.FILTERS_FINS:
+            fin_filter.attach(fd)
         acceptor = Acceptor(self._events, fd, partial(self._on_accept, fd), self._worker.handle_fd_shortage)
         earlier_programs = self._close_port(endpoint) if endpoint in self._ports else set()
         self._ports[endpoint] = acceptor, earlier_programs | {number}
@@ -356,8 +356,8 @@ class OpenedPorts(WorkerExtension):
         return client.uid
 
     def _release_end(self, client: OpenedClient) -> None:
-        if client.is_end_held:
-            client.is_end_held = False
+        if client.has_fin_filter:
+            client.has_fin_filter = False
             self._client_users.release(client.sock.fileno(), *client.endpoints)
 
     def _on_pause(self, client: OpenedClient, *, is_long: bool = False) -> None:

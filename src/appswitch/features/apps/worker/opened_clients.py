@@ -42,7 +42,7 @@ class OpenedClient:
     is_prompted: bool = False  # it has been sent `opening_http2.PROMPT`
     uid: int | None = None
     is_unknown: bool = False  # the kernel could not tell its user
-    is_end_held: bool = True
+    has_fin_filter: bool = True
     #: Its working folder, once that has been looked for.
     folder: ClientFolder | None = None
     #: The listener at whose full queue it waits.

@@ -1,12 +1,12 @@
 """Lets programs use URLs, such as `http://shop.localhost:8000`, although these resolve to their own localhost.
 
-For the connects that `url_connects.py` selects, the worker makes a TCP connection in the caller's namespace, and holds
-the server's end until the request names a host. It only peeks. `url_delivery.py` then hands that end to a server, and
-the worker has no further part in the connection. Anything but a URL goes to the program's own localhost.
+For the connects that `url_connects.py` selects, the worker makes a TCP connection in the caller's namespace, and
+retains the server's end until the request names a host. It only peeks. `url_delivery.py` then hands that end to a
+server, and the worker has no further part in the connection. Anything but a URL goes to the program's own localhost.
 
 A silent client may wait for a greeting, or be a browser's spare connection that will name a URL later. So its own
 server first gets a *stand-in* connection, as in `localhost_routing.py`. Unless the client then names a URL, the two
-are spliced. If that server speaks first, further connects to its listener are no longer held.
+are spliced. If that server speaks first, further connects to its listener are no longer retained.
 """
 
 import _socket
@@ -51,10 +51,10 @@ from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
-#: The maximum number of connections that are held for one program, once the worker is at its `reading_limit`. Those
+#: The maximum number of connections that are retained for one program, once the worker is at its `reading_limit`. Those
 #: that have waited for a fault or a service do not count: they are released all at once, and each has had a descriptor
 #: in the worker already. Beyond the limit, the oldest is treated as if it named no host.
-MAX_HELD = 1024
+MAX_RETAINED = 1024
 
 
 class _StandIn(NamedTuple):
@@ -71,7 +71,7 @@ class _Client:
     sock: _socket.socket  # the server's end
     addresses: ConnectionAddresses
     delay_rule: str  # the injected fault that has delayed its connect, if any
-    has_waited: bool  # its connect was detached, or an earlier worker has held it
+    has_waited: bool  # its connect was detached, or an earlier worker has retained it
     is_web: bool = False  # it speaks HTTP or TLS
     handle: int = 0  # of its watch in the event loop
     timer: int = 0
@@ -115,13 +115,13 @@ class ProgramUrls(WorkerExtension):
         self._delivery = UrlDelivery(worker, self._targets)
         self._refused = RefusedClients(worker.events)
         #: Oldest first.
-        self._held: dict[_Client, None] = {}
+        self._retained: dict[_Client, None] = {}
         worker.decisions.localhost_urls = self
 
-    def may_hold(self, program: TrappedProgram, port: int, own: Reach) -> bool:
-        return self._connects.may_hold(program, port, own)
+    def may_retain(self, program: TrappedProgram, port: int, own: Reach) -> bool:
+        return self._connects.may_retain(program, port, own)
 
-    def must_hold(
+    def must_retain(
         self, program: TrappedProgram, thread: int, destination: bytes, port: int, own: Decision | Translate
     ) -> bool:
         if destination not in (LOOPBACK4, LOOPBACK6) or not self._connects.may_be_for_url(program, thread, port, own):
@@ -130,12 +130,12 @@ class ProgramUrls(WorkerExtension):
             return True
         return self._connects.may_be_for_url(program, thread, port, self._worker.decide(program, destination, port))
 
-    def hold(
+    def retain(
         self, program: TrappedProgram, delay_rule: str, fd: int, addresses: ConnectionAddresses, *, has_waited: bool
     ) -> None:
         if not has_waited:
             self._make_room(program)
-        self._hold(program, os.dup(fd), addresses, delay_rule, has_waited=has_waited)
+        self._retain(program, os.dup(fd), addresses, delay_rule, has_waited=has_waited)
 
     def _has_closed(self, own: Decision | Translate) -> bool:
         """Remove the closed listeners of a route, and return whether it had any. A connect to those must be refused."""
@@ -144,7 +144,7 @@ class ProgramUrls(WorkerExtension):
         return bool(closed)
 
     def save(self) -> Iterator[tuple[int, int, list[Any]]]:
-        for client in self._held:
+        for client in self._retained:
             number = client.program.number
             yield number, client.sock.fileno(), [number, encode_addresses(client.addresses), *self._own_server(client)]
 
@@ -156,13 +156,13 @@ class ProgramUrls(WorkerExtension):
         return [encode_service(rows[0]).hex(), encode_addresses(addresses_at(own, client.addresses))] if rows else []
 
     def stop_routing(self) -> None:
-        for client in list(self._held):
+        for client in list(self._retained):
             self._peek(client, HANGUP)
 
     def resume(self, fd: int, details: list[Any]) -> bool:
         match details:
             case [int(number), addresses, *_] if program := self._worker.programs.get(number):
-                self._hold(program, fd, decode_addresses(addresses), has_waited=True)
+                self._retain(program, fd, decode_addresses(addresses), has_waited=True)
             case [int(), _, row, addresses] if not _may_name_url(unread(view(fd)) or b""):
                 full_queue.put(self._worker, read_service(bytes.fromhex(row)), fd, decode_addresses(addresses))
                 os.close(fd)
@@ -171,23 +171,23 @@ class ProgramUrls(WorkerExtension):
         return True
 
     def detach(self, program: TrappedProgram) -> None:
-        for client in self._held_for(program):
+        for client in self._retained_for(program):
             self._peek(client, HANGUP)
 
     # the request ------------------------------------------------------------------------------------
 
-    def _held_for(self, program: TrappedProgram) -> list[_Client]:
-        return [client for client in self._held if client.program is program]
+    def _retained_for(self, program: TrappedProgram) -> list[_Client]:
+        return [client for client in self._retained if client.program is program]
 
     def _make_room(self, program: TrappedProgram) -> None:
-        """If too many of the program's clients are held, route the oldest as it is."""
-        if len(self._held) < reading_limit():
+        """If too many of the program's clients are retained, route the oldest as it is."""
+        if len(self._retained) < reading_limit():
             return
-        counted = [client for client in self._held_for(program) if not client.has_waited]
-        if len(counted) >= MAX_HELD:
+        counted = [client for client in self._retained_for(program) if not client.has_waited]
+        if len(counted) >= MAX_RETAINED:
             self._peek(counted[0], HANGUP)
 
-    def _hold(
+    def _retain(
         self,
         program: TrappedProgram,
         fd: int,
@@ -200,7 +200,7 @@ class ProgramUrls(WorkerExtension):
         client = _Client(program, socket_of(fd), addresses, delay_rule, has_waited)
         if addresses.kind == TCP:
             reset_on_close(client.sock)  # accept() undoes this
-        self._held[client] = None
+        self._retained[client] = None
         client.handle = self._events.watch(fd, partial(self._peek, client), MORE_DATA)
         client.timer = self._events.call_later(SILENCE, partial(self._on_silence, client))
 
@@ -229,8 +229,8 @@ class ProgramUrls(WorkerExtension):
         client.timer = self._events.call_later(seconds, partial(then, client))
 
     def _release(self, client: _Client) -> None:
-        """Stop holding a client, and leave its socket open."""
-        del self._held[client]
+        """Stop retaining a client, and leave its socket open."""
+        del self._retained[client]
         self._events.cancel(client.timer)
         self._events.unwatch(client.sock, client.handle)
         if client.stand_in is not None:

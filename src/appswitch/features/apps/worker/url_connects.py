@@ -41,7 +41,7 @@ class UrlConnects:
         #: The results of `_resolves_itself`, because a large process's memory map takes milliseconds to read.
         self._resolvers = BoundedDict[_Code, bool](MAX_LEARNED, evict_all=True)
 
-    def may_hold(self, program: TrappedProgram, port: int, own: Reach) -> bool:
+    def may_retain(self, program: TrappedProgram, port: int, own: Reach) -> bool:
         """Return whether the caller decides how to treat a connect that the program's own localhost would serve."""
         return self._is_shared(program, port) and self._waits_for_request(own)
 

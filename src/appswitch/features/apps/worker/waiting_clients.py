@@ -1,4 +1,4 @@
-"""Peeks at the clients that the worker holds until they name a host, and sends errors to those that it refuses."""
+"""Peeks at the clients that the worker retains until they name a host, and sends errors to those that it refuses."""
 
 import _socket
 import resource
@@ -33,7 +33,7 @@ _PEEK = int(MSG_PEEK | MSG_DONTWAIT)
 
 
 def reading_limit() -> int:
-    """Return how many clients may be held until they name a host, given the worker's limit of open files."""
+    """Return how many clients may be retained until they name a host, given the worker's limit of open files."""
     return min(MAX_READING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 3)
 
 

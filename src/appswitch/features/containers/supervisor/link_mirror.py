@@ -92,7 +92,7 @@ class LinkMirror:
         self._on_change = on_change
         self._programs: dict[int, dict[int, _ProgramLinks]] = {}
         #: For each engine namespace, the devices that the switch has set down.
-        self._held_down: dict[int, _SavedSettings] = {}
+        self._kept_down: dict[int, _SavedSettings] = {}
 
     def bring_up(self, id_: int, engine_namespace: int, programs: Iterable[int]) -> set[str]:
         """Restore the devices that are up again, and return the labels of those that are down. Raises OSError."""
@@ -102,34 +102,34 @@ class LinkMirror:
         for cookie in current.keys() - watched.keys():
             watched[cookie] = self._watch(id_, cookie, current[cookie])
         down = {name for each in watched.values() for name in each.update()}
-        if id_ not in self._held_down:
-            self._held_down[id_] = _SavedSettings(self._state_dir, id_)
-        held = self._held_down[id_]
-        if held.devices:
+        if id_ not in self._kept_down:
+            self._kept_down[id_] = _SavedSettings(self._state_dir, id_)
+        saved = self._kept_down[id_]
+        if saved.devices:
             with other_namespace.of_socket(engine_namespace):
                 staying = _matching(down)
-                for index in held.devices.keys() - staying:
-                    links.restore([netlink.link_message(index, up=True), *held.devices[index]])
-            held.replace({index: messages for index, messages in held.devices.items() if index in staying})
+                for index in saved.devices.keys() - staying:
+                    links.restore([netlink.link_message(index, up=True), *saved.devices[index]])
+            saved.replace({index: messages for index, messages in saved.devices.items() if index in staying})
         return down
 
     def set_down(self, id_: int, engine_namespace: int, labels: set[str]) -> None:
         """Set down the engine's devices with the labels that `bring_up` has returned. Raises OSError."""
         if not labels:
             return
-        held = self._held_down[id_]
+        saved = self._kept_down[id_]
         with other_namespace.of_socket(engine_namespace):
             matching = _matching(labels)
             for device in links.all_devices():
                 if device.is_up and device.ifindex in matching:
-                    held.replace({device.ifindex: links.settings(device.ifindex)} | held.devices)
+                    saved.replace({device.ifindex: links.settings(device.ifindex)} | saved.devices)
                     links.set_down(device)
 
     def forget(self, id_: int) -> None:
-        """Stop watching. The file of devices that are held down stays, because a pod's next container needs it."""
+        """Stop watching. The file of devices that are kept down stays, because a pod's next container needs it."""
         watched = self._programs.pop(id_, {})
         self._close(watched, set(watched))
-        self._held_down.pop(id_, None)
+        self._kept_down.pop(id_, None)
 
     def _watch(self, id_: int, cookie: int, fd: int) -> _ProgramLinks:
         with other_namespace.of_socket(fd):

@@ -260,10 +260,10 @@ class KernelCalls(WorkerExtension):
         worker = self._worker
         for listener in worker.listeners.on_port(program, port):
             self._remove_if_closed(self._server_of.get(listener.cookie))
-        if held := worker.listeners.reserved_ports.is_held(program, port):
+        if is_taken := worker.listeners.reserved_ports.is_reserved(program, port):
             retry = partial(worker.handle, self._handlers[call.nr], program, call)
             worker.listeners.reserved_ports.when_free(program, port, call, retry)
-        return held
+        return is_taken
 
     def _listen(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         worker = self._worker

@@ -40,7 +40,7 @@ class SandboxInit:
         signalfd.read_all(self._fds.signals)  # the command may have been forked too late for these
         inherited.close_all_but(self._fds)
         if home:
-            folder_use.hold(home)
+            folder_use.mark(home)
         if not self._serve():  # the outer process was killed
             if self._keeps:
                 os.kill(self._command, signal.SIGKILL)

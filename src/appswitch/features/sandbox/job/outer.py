@@ -73,15 +73,15 @@ class OuterProcess:
             if is_from_kernel and self._relay.has_input:
                 return  # the sandbox's own terminal sends it
         is_for_group = self._arrangement != SHARED_GROUP and (is_from_kernel or number in _JOB_SIGNALS)
-        gets_terminal = number == signal.SIGCONT and self._holds_commands_terminal()
+        gets_terminal = number == signal.SIGCONT and self._has_commands_terminal()
         with suppress(BrokenPipeError):
             os.write(self._fds.requests, REQUEST.pack(number, is_for_group, gets_terminal))
 
-    def _holds_commands_terminal(self) -> bool:
+    def _has_commands_terminal(self) -> bool:
         return self._arrangement == OWN_GROUP and terminal.is_foreground(self._fds.terminal)
 
     def _on_stop(self, number: int) -> None:
-        if number in _WANTS_TERMINAL and self._holds_commands_terminal():  # `fg` sends a running job no signal
+        if number in _WANTS_TERMINAL and self._has_commands_terminal():  # `fg` sends a running job no signal
             self._pass_on(signal.SIGCONT)
             return
         if self._relay is not None:

@@ -111,7 +111,7 @@ class LastingHome:
         if old_links == self._links:
             return
         links = self._links
-        if folder_use.is_held(self.folder):
+        if folder_use.is_marked(self.folder):
             links = old_links | links
         for name, target in old_links.items() - links.items():
             try:

@@ -1,7 +1,7 @@
 """Keeps a secure host's reservations (model/secure/reservation.py) in the service table and on disk, and releases them.
 
 The mirror reports each name and address of another host before it writes the row that has it. Admin hosts publish the
-reservations that are *held*, because their host no longer has them, and their releases, as signed *notices*.
+reservations that are *vacant*, because their host no longer has them, and their releases, as signed *notices*.
 """
 
 import asyncio
@@ -97,11 +97,11 @@ class Reservations:
 
     def _write_table(self, changes: Mapping[Reservation, bool | None]) -> None:
         self._table.reservations.write(changes)
-        for reservation, is_held in changes.items():
-            if is_held is None:
+        for reservation, is_vacant in changes.items():
+            if is_vacant is None:
                 del self._in_table[reservation]
             else:
-                self._in_table[reservation] = is_held
+                self._in_table[reservation] = is_vacant
 
     async def run(self, member: SecureMember) -> None:
         """Follow the other hosts' rows, the members and the admins' notices, until cancelled."""
@@ -239,26 +239,26 @@ class Reservations:
         self._keys = frozenset(keys.items())
         return (keys.keys() | self._left_out) - {self._mirror.me}
 
-    def _publish(self, member: SecureMember, held: dict[Reservation, int]) -> None:
+    def _publish(self, member: SecureMember, vacant: dict[Reservation, int]) -> None:
         """Replace this host's notices. Only an admin has any."""
         admin, records = member.identity.admin, self._table.records
-        if (content := (admin and admin.public, held, self._released)) == self._published:
+        if (content := (admin and admin.public, vacant, self._released)) == self._published:
             return
-        notices = reservation_notices.encode(admin, self._mirror.me, held, self._released) if admin else []
+        notices = reservation_notices.encode(admin, self._mirror.me, vacant, self._released) if admin else []
         values = dict.fromkeys(record.key for record in records.of_kind(KIND) if not record.host)
         for key, value in (values | {str(number): notice for number, notice in enumerate(notices)}).items():
             records.put(KIND, key, value)
         self._published = content
 
     async def release(self, member: SecureMember | None, request: messages.Release) -> dict[str, Any]:
-        """Release the held reservations that the request selects. Raises SwitchError."""
+        """Release the vacant reservations that the request selects. Raises SwitchError."""
         if member is None or not self.is_active:
             raise SwitchError("this cluster is not secure, so it has no reservations: see `appswitch trust`")
         claimed, host = self._all_claimed(), request.host.lower()
-        held = [each for each in self._reserved if each not in claimed and host in ("", each.host.lower())]
-        selected = [] if request.targets else held
+        vacant = [each for each in self._reserved if each not in claimed and host in ("", each.host.lower())]
+        selected = [] if request.targets else vacant
         for target in request.targets:
-            if not (matching := [each for each in held if is_target(target, each.name, each.address)]):
+            if not (matching := [each for each in vacant if is_target(target, each.name, each.address)]):
                 raise SwitchError(f"{target[:80]!r} is not reserved, so nothing was released: {_LISTING_HINT}")
             selected += matching
         if not (selected and (request.targets or host)):

@@ -77,8 +77,8 @@ def with_current_addresses(owners: Owners, claims: Sequence[Party]) -> Owners:
     for claim in claims if owners else ():
         if claim.address:
             by_address.setdefault(claim.address, []).append(claim)
-    held = {address: owners.names_to_hold(address, claimants) for address, claimants in by_address.items()}
-    return owners.with_held(held)
+    names_in_use = {address: owners.names_to_reserve(address, claimants) for address, claimants in by_address.items()}
+    return owners.with_names_in_use(names_in_use)
 
 
 def denied_claims(owners: Owners, parties: Iterable[Party]) -> list[DeniedClaim]:

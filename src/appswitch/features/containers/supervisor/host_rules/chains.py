@@ -30,7 +30,7 @@ _CONNTRACK = struct.Struct("=HHB")  # those flags, the inverted ones, and the fi
 _INTERFACE_NAME_SIZE = 16
 
 #: Whether a condition holds for the packet. None means that it may.
-Holds = bool | None
+Truth = bool | None
 #: The lowest and the highest value that a field of the packet can have.
 Bounds = tuple[bytes, bytes]
 
@@ -119,7 +119,7 @@ def masked(bounds: Bounds | None, mask: bytes) -> Bounds | None:
     return low, high
 
 
-def equals(bounds: Bounds | None, value: bytes) -> Holds:
+def equals(bounds: Bounds | None, value: bytes) -> Truth:
     """Return whether a field begins with this value."""
     if bounds is None or len(bounds[0]) < len(value):
         return None
@@ -129,24 +129,24 @@ def equals(bounds: Bounds | None, value: bytes) -> Holds:
     return True if low == high else None
 
 
-def negated(holds: Holds, *, when: bool) -> Holds:
-    return holds if holds is None else holds != when
+def negated(is_met: Truth, *, when: bool) -> Truth:
+    return is_met if is_met is None else is_met != when
 
 
-def agreed(answers: Sequence[Holds]) -> Holds:
+def agreed(answers: Sequence[Truth]) -> Truth:
     """Return the answer that holds for all alternatives, or None if they differ or there are none."""
     return answers[0] if len(set(answers)) == 1 else None
 
 
-def extension_match(name: bytes, data: bytes, states: Sequence[int]) -> Holds:
+def extension_match(name: bytes, data: bytes, states: Sequence[int]) -> Truth:
     """Return whether a match of iptables-extensions(8) holds for a packet in one of these connection states."""
     if name == b"comment":
         return True
     if name == b"conntrack" and len(data) > _CONNTRACK_FLAGS + 4:
         flags, inverted, wanted = _CONNTRACK.unpack_from(data, _CONNTRACK_FLAGS)
         if flags & ~inverted & _BY_STATE:
-            holds = agreed([bool(wanted & state) for state in states])
-            return None if holds and flags & ~_STATE_ALIAS != _BY_STATE else holds
+            is_met = agreed([bool(wanted & state) for state in states])
+            return None if is_met and flags & ~_STATE_ALIAS != _BY_STATE else is_met
     if name == b"state" and data:
         return agreed([bool(data[0] & state) for state in states])
     return None

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from appswitch.features.containers.supervisor.host_rules import chains
-from appswitch.features.containers.supervisor.host_rules.chains import Action, BridgedTraffic, Holds, MatchedRule
+from appswitch.features.containers.supervisor.host_rules.chains import Action, BridgedTraffic, MatchedRule, Truth
 from appswitch.linux.firewall.xtables import LAYOUTS, LegacyTable
 
 #: The start of struct ipt_ip and ip6t_ip6: two addresses, their masks, two interfaces, their masks, the protocol, the
@@ -70,17 +70,17 @@ class LegacyChains:
     def _steps(self, traffic: BridgedTraffic, hook: int, chain: str) -> Iterator[MatchedRule]:
         for rule in self._rules.get(chain, ()):
             is_certain = True
-            for holds in self._conditions(rule, traffic, hook):
-                if holds is False:
+            for is_met in self._conditions(rule, traffic, hook):
+                if is_met is False:
                     break
-                is_certain = is_certain and holds is True
+                is_certain = is_certain and is_met is True
             else:
                 is_goto = rule.action is Action.JUMP and rule.selectors[-2] & _GOTO[self._family]
                 yield MatchedRule(
                     is_certain, Action.GOTO if is_goto else rule.action, self._names.get(rule.destination, "")
                 )
 
-    def _conditions(self, rule: _Rule, traffic: BridgedTraffic, hook: int) -> Iterator[Holds]:
+    def _conditions(self, rule: _Rule, traffic: BridgedTraffic, hook: int) -> Iterator[Truth]:
         source, destination, source_mask, destination_mask, *interfaces, protocol, flags, inverted = rule.selectors
         incoming, outgoing, incoming_mask, outgoing_mask = interfaces
         for bounds, value, mask, flag in (

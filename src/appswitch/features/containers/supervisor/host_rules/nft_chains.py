@@ -14,8 +14,8 @@ from appswitch.features.containers.supervisor.host_rules.chains import (
     Action,
     Bounds,
     BridgedTraffic,
-    Holds,
     MatchedRule,
+    Truth,
 )
 from appswitch.linux.firewall import nftables
 from appswitch.linux.firewall.nftables import BaseChain, Expression, nested
@@ -78,20 +78,20 @@ def _steps_of(
     is_certain, register = True, b""
     loaded: Loaded = ()
     for name, fields in rule:
-        holds: Holds = True
+        is_met: Truth = True
         if name in (b"meta\0", b"payload\0", b"ct\0"):
             register, loaded = fields.get(1, b""), _load(name, fields, traffic, base)
         elif name == b"bitwise\0":
             register, loaded = fields[2], _bitwise(fields, loaded if fields[1] == register else ())
         elif name == b"cmp\0":
-            holds = _compare(fields, loaded if fields[1] == register else ())
+            is_met = _compare(fields, loaded if fields[1] == register else ())
         elif name == b"lookup\0" and fields.get(3) == _VERDICT_REGISTER:
             return _mapped_steps(elements(fields[1]), loaded if fields[2] == register else (), is_certain=is_certain)
         elif name == b"lookup\0" and 3 not in fields and fields[1].startswith(_ANONYMOUS) and fields[2] == register:
             is_member = _is_member(elements(fields[1]), loaded)
-            holds = chains.negated(is_member, when=any(fields.get(5, b"")))
+            is_met = chains.negated(is_member, when=any(fields.get(5, b"")))
         elif name == b"match\0":
-            holds = chains.extension_match(fields[1].rstrip(b"\0"), fields.get(3, b""), traffic.states)
+            is_met = chains.extension_match(fields[1].rstrip(b"\0"), fields.get(3, b""), traffic.states)
         elif name == b"target\0":
             return [MatchedRule(is_certain, chains.extension_action(fields[1].rstrip(b"\0")))]
         elif name == b"immediate\0" and fields[1] == _VERDICT_REGISTER:
@@ -99,10 +99,10 @@ def _steps_of(
         elif name in _BLOCKING:
             return [MatchedRule(is_certain, Action.BLOCK)]
         elif name not in _PASSIVE:
-            holds, loaded = None, ()
-        if holds is False:
+            is_met, loaded = None, ()
+        if is_met is False:
             return []
-        is_certain = is_certain and holds is True
+        is_certain = is_certain and is_met is True
     return [MatchedRule(is_certain, Action.CONTINUE)]
 
 
@@ -144,14 +144,14 @@ def _bitwise(fields: dict[int, bytes], loaded: Loaded) -> Loaded:
     return () if not mask or any(xor) or None in results else [bounds for bounds in results if bounds]
 
 
-def _compare(fields: dict[int, bytes], loaded: Loaded) -> Holds:
+def _compare(fields: dict[int, bytes], loaded: Loaded) -> Truth:
     if (operator := int.from_bytes(fields[2])) not in (_EQUAL, _NOT_EQUAL):
         return None
     is_equal = chains.agreed([chains.equals(bounds, _constant(fields[3])) for bounds in loaded])
     return chains.negated(is_equal, when=operator == _NOT_EQUAL)
 
 
-def _is_member(elements: Elements, loaded: Loaded) -> Holds:
+def _is_member(elements: Elements, loaded: Loaded) -> Truth:
     if not _is_comparable(elements, loaded):
         return None
     keys = {_constant(element[_KEY]) for element in elements}
