@@ -1,5 +1,5 @@
 #!/bin/sh
-# Turns new namespaces into a machine with AppSwitch's package, the user `reader` and the README's application.
+# Turns new namespaces into a machine with AppSwitch's package, the user `reader` and the guide's application.
 # Arguments: the hostname, the user's ID, the command appswitch, and the text of app.toml. It lasts until stdin closes.
 set -e
 server=$(cat "$(dirname "$0")/shop_server.py")

@@ -1,4 +1,4 @@
-"""The README's cluster commands work as typed, on three hosts of a user who has tried its first example."""
+"""The cluster commands of docs/guides/apps.md work as typed, for a user who has tried the README's first example."""
 
 import json
 import re
@@ -10,6 +10,7 @@ import pytest
 
 from external.programs.pages import ROOT, commands
 from support.hosts import Hosts
+from support.manual import section
 from support.modes import MODES, MYSELF, ORDINARY
 from support.needs import need
 from support.program import DEADLINE, wait_until
@@ -22,7 +23,7 @@ pytestmark = [
 ]
 
 README = (ROOT / "README.md").read_text()
-SECTION = README.partition("## One application, on one host or several")[2].partition("\n## ")[0]
+SECTION = section("guides/apps.md", "Run it on several hosts")
 BLOCKS = dict(re.findall(r"^```(\w+)\n(.*?)^```$", SECTION, re.MULTILINE | re.DOTALL))
 FIRST_EXAMPLE = list(commands(README.partition("\n## ")[0]))
 SETUP = Path(__file__).with_name("src") / "new_machine.sh"
@@ -76,7 +77,7 @@ def test_the_cluster_commands_put_the_parts_into_the_cluster(machines):
         "prints TOKEN": [first],
         "on each other host": others,
         "on each host; then log in again": machines,
-        "stops the daemon of the examples above, if it still runs": [first],
+        "wherever your own switch still runs": [first],
     }
     *preparation, start = filter(None, BLOCKS["sh"].splitlines())
     token = "TOKEN"
