@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 
 from .harness import page
 from .harness.lab import Lab
+from .harness.paths import PERFORMANCE
 from .harness.procs import Unavailable
 from .harness.record import Run
 from .host import allow_list, footprint, peers, startup, stores, table, transactions, web
@@ -35,7 +36,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 def write(run: Run) -> dict[str, str]:
     """Return this benchmark's section of docs/results/performance.md, by file name."""
-    return {"benchmarks.md": host.markdown(run)}
+    return {PERFORMANCE: host.markdown(run)}
 
 
 PAGE = page.Page("benchmarks", list(CASES), measure, write)

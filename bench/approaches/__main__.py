@@ -1,4 +1,4 @@
-"""Sets up each approach on separate hosts, runs the experiments, and writes docs/results/performance.md."""
+"""Sets up each approach on separate hosts, runs the experiments, and writes its section of the results."""
 
 import os
 import sys
@@ -83,5 +83,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
             _run_case(lab, case, deployments)
 
 
+PAGE = page.Page(report.NAME, list(report.CASES), measure, report.files)
+
 if __name__ == "__main__":
-    sys.exit(page.main(page.Page(report.NAME, list(report.CASES), measure, report.files)))
+    sys.exit(page.main(PAGE))

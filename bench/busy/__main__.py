@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from ..harness import page
 from ..harness.lab import Lab, need_descriptors
 from ..report import busy as report
-from ..report.beside_pasta import FILE, NETWORKS, SWITCHES
+from ..report.beside_pasta import NETWORKS, SWITCHES
 from . import runner
 from .cases import CASES, DESCRIPTORS
 
@@ -18,7 +18,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         runner.compare(lab, case, CASES[case], report.ROWS[case])
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files, FILE, networks=NETWORKS, switches=SWITCHES)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files, networks=NETWORKS, switches=SWITCHES)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

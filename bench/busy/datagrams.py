@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from ..harness import machine, names, page
 from ..harness.lab import Lab, need, parse_load
 from ..report import datagrams as report
-from ..report.beside_pasta import FILE, NETWORKS, SWITCHES
+from ..report.beside_pasta import NETWORKS, SWITCHES
 from ..workloads import stacks
 from ..workloads.networks import OUTSIDE
 from ..workloads.stacks import Client, Stack
@@ -95,7 +95,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         runner.compare(lab, case, CASES[case], report.ROWS[case])
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files, FILE, networks=NETWORKS, switches=SWITCHES)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files, networks=NETWORKS, switches=SWITCHES)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -38,7 +38,7 @@ def measure(lab: Lab, names: Sequence[str]) -> None:
         _compare(lab, name)
 
 
-PAGE = page.Page(report.NAME, list(report.ROWS), measure, report.files, report.FILE)
+PAGE = page.Page(report.NAME, list(report.ROWS), measure, report.files)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

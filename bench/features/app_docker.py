@@ -20,6 +20,7 @@ from support.modes import ORDINARY
 
 from ..harness import page
 from ..harness.lab import Lab
+from ..harness.paths import PERFORMANCE
 from ..harness.procs import Unavailable, brief
 from ..harness.record import Run
 from ..report import app_docker as report
@@ -85,10 +86,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {report.FILE: report.markdown(run)}
+    return {PERFORMANCE: report.markdown(run)}
 
 
-PAGE = page.Page(report.NAME, [report.CASE], measure, write, report.FILE)
+PAGE = page.Page(report.NAME, [report.CASE], measure, write)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -26,6 +26,7 @@ from support.sshd import SshServer
 
 from ..harness import page
 from ..harness.lab import Lab
+from ..harness.paths import PERFORMANCE
 from ..harness.procs import Unavailable, until
 from ..harness.record import Run
 from ..report import forward as report
@@ -132,10 +133,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {report.FILE: report.markdown(run)}
+    return {PERFORMANCE: report.markdown(run)}
 
 
-PAGE = page.Page(report.NAME, report.CASES, measure, write, report.FILE)
+PAGE = page.Page(report.NAME, report.CASES, measure, write)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -77,7 +77,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         raise Unavailable(f"the cluster failed: {error}") from None
 
 
-PAGE = page.Page(report.NAME, [report.REQUESTS], measure, report.files, report.FILE, details=report.counts)
+PAGE = page.Page(report.NAME, [report.REQUESTS], measure, report.files, details=report.counts)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

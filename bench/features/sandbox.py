@@ -28,7 +28,7 @@ from support.switch import Switch
 
 from ..harness import page
 from ..harness.lab import Lab
-from ..harness.paths import PROGRAMS, ROOT
+from ..harness.paths import PERFORMANCE, PROGRAMS, ROOT
 from ..harness.procs import Unavailable, until
 from ..harness.record import Run
 from ..report import sandbox as report
@@ -169,10 +169,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {report.FILE: report.markdown(run)}
+    return {PERFORMANCE: report.markdown(run)}
 
 
-PAGE = page.Page(report.NAME, report.CASES, measure, write, report.FILE)
+PAGE = page.Page(report.NAME, report.CASES, measure, write)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -14,6 +14,7 @@ from pathlib import Path
 from ..harness import page
 from ..harness.bridge import SERVER_ADDRESS, Bridge
 from ..harness.lab import Lab
+from ..harness.paths import PERFORMANCE
 from ..harness.procs import Unavailable, until
 from ..harness.stats import quantile
 from ..harness.switch import Switch
@@ -181,7 +182,7 @@ def _ticks(pid: int) -> int:
 
 
 NAME = "udp-benchmarks"
-PAGE = page.Page(NAME, ["all"], measure, lambda run: {report.FILE: report.markdown(run)}, report.FILE)
+PAGE = page.Page(NAME, ["all"], measure, lambda run: {PERFORMANCE: report.markdown(run)})
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -15,7 +15,7 @@ from types import FrameType
 from ..report import comparisons
 from . import cpu, machine, variants
 from .lab import FULL, QUICK, Lab, Settings
-from .paths import PAGES_DIR, RESULTS_DIR, ROOT
+from .paths import PAGES_DIR, PERFORMANCE, RESULTS_DIR, ROOT
 from .procs import Procs, Unavailable
 from .record import Run
 from .sections import with_section
@@ -37,8 +37,8 @@ class Page:
 
     Text that begins with a second-level heading replaces only that section of its page.
     """
-    part_of: str = ""
-    """The page's file name, if that is not NAME.md."""
+    file: str = PERFORMANCE
+    """The file name of the page that has the benchmark's section."""
     networks: Sequence[str] = ()
     """The networks among which `--networks` chooses, if the benchmark allows that."""
     switches: Sequence[str] = ()
@@ -49,10 +49,6 @@ class Page:
     """Whether `--scale` multiplies its loads."""
     details: Callable[[Run], str] | None = None
     """Renders figures for contributors, which are printed and belong to no page."""
-
-    @property
-    def file(self) -> str:
-        return self.part_of or f"{self.name}.md"
 
 
 def main(page: Page, argv: Sequence[str] | None = None) -> int:
@@ -111,7 +107,7 @@ def _current_page(folder: Path, name: str) -> str:
 
 
 def _parser(page: Page) -> argparse.ArgumentParser:
-    description = f"Measures, and writes {page.file}. A partial or shortened run prints its figures instead."
+    description = f"Measures, and rewrites a section of {page.file}. A partial or shortened run only prints it."
     parser = argparse.ArgumentParser(description=description)
     parser.set_defaults(networks=[], compare=[], hosts=None, scale=None)
     parser.add_argument("--quick", action="store_true", help="a short, rough run")

@@ -1,4 +1,4 @@
-"""The folders that the benchmarks read from and write to."""
+"""The folders and the page that the benchmarks read from and write to."""
 
 from pathlib import Path
 
@@ -6,3 +6,5 @@ ROOT = Path(__file__).parents[2]
 PROGRAMS = ROOT / "bench" / "programs"
 RESULTS_DIR = ROOT / "build" / "bench"
 PAGES_DIR = ROOT / "docs" / "results"
+#: The page in which each benchmark has a section.
+PERFORMANCE = "performance.md"

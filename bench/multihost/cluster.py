@@ -22,6 +22,7 @@ from system.service.acting import SOURCES, Actor, start_actor
 
 from ..harness import page
 from ..harness.lab import Lab, need
+from ..harness.paths import PERFORMANCE
 from ..harness.procs import Unavailable, until
 from ..harness.record import Run
 from ..harness.stats import quantile
@@ -290,7 +291,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {"cluster-benchmarks.md": report.markdown(run)}
+    return {PERFORMANCE: report.markdown(run)}
 
 
 PAGE = page.Page("cluster-benchmarks", list(CASES), measure, write)

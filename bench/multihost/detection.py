@@ -208,7 +208,7 @@ def _run_cases(lab: Lab, cases: Sequence[str], clusters: int) -> None:
         pool.shutdown(cancel_futures=True)
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files, report.FILE)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

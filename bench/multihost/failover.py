@@ -116,7 +116,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         raise Unavailable(f"the hosts failed: {brief(str(error))}") from None
 
 
-PAGE = page.Page(report.NAME, [report.CASE], measure, report.files, report.FILE, switches=[report.APPSWITCH])
+PAGE = page.Page(report.NAME, [report.CASE], measure, report.files, switches=[report.APPSWITCH])
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -198,7 +198,7 @@ def _check_neighbour_limit(hosts: int) -> None:
         raise Unavailable(f"the ARP table is too small for {hosts} hosts: run `sysctl {setting}={2 * hosts**2}`")
 
 
-PAGE = page.Page(report.NAME, list(CASES), measure, report.files, report.FILE, has_hosts=True)
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files, has_hosts=True)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

@@ -185,7 +185,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         raise Unavailable(f"the hosts failed: {str(error)[:3000]}") from None
 
 
-PAGE = page.Page(report.NAME, [report.SPEED, report.EGRESS, report.MEMORY], measure, report.files, report.FILE)
+PAGE = page.Page(report.NAME, [report.SPEED, report.EGRESS, report.MEMORY], measure, report.files)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

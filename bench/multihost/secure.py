@@ -27,6 +27,7 @@ from support.hosts import Host
 from ..approaches.testbed import Testbed, as_unavailable
 from ..harness import page
 from ..harness.lab import Lab, need
+from ..harness.paths import PERFORMANCE
 from ..harness.procs import Unavailable, brief, until
 from ..harness.record import Run
 from ..host import web
@@ -215,10 +216,10 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    return {report.FILE: report.markdown(run)}
+    return {PERFORMANCE: report.markdown(run)}
 
 
-PAGE = page.Page("secure-benchmarks", [report.CASE], measure, write, report.FILE)
+PAGE = page.Page("secure-benchmarks", [report.CASE], measure, write)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

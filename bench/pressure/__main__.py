@@ -83,9 +83,7 @@ def _failures(client: Program) -> Counter[str]:
     return Counter(json.loads(client.output().splitlines()[-1]))
 
 
-PAGE = page.Page(
-    report.NAME, list(SITUATIONS), measure, report.files, report.FILE, networks=report.NETWORKS, has_scale=True
-)
+PAGE = page.Page(report.NAME, list(SITUATIONS), measure, report.files, networks=report.NETWORKS, has_scale=True)
 
 if __name__ == "__main__":
     sys.exit(page.main(PAGE))

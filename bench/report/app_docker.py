@@ -4,7 +4,6 @@ from ..harness.record import Run
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "app-docker-benchmarks"
-FILE = "container-benchmarks.md"
 CASE = "published"
 REQUEST, STREAM = CELLS = "a request on an open connection, µs", "one stream, Gbit/s"
 OUTSIDE, INSIDE = "outside, at the machine's port", "in the copy"

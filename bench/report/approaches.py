@@ -1,7 +1,8 @@
-"""Renders docs/results/performance.md, which compares AppSwitch with other ways to give an application an identity."""
+"""Renders the section of docs/results/performance.md on other ways to give an application an identity."""
 
 import math
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import NOT_MEASURED, Figure, Results
 from .tables import figure, gaps, made, reflow, spread, table
@@ -55,7 +56,8 @@ def files(run: Run) -> dict[str, str]:
         for row in ROWS
     ]
     text = f"""
-# Approaches, measured
+## Approaches, measured
+
 Table 1 of the [paper](../concepts.md#terms-of-the-paper) compares ways to give an application an identity.
 Here nginx runs under each of them, and every cell is the result of an experiment.
 
@@ -65,7 +67,8 @@ Figures are medians, with the lowest and the highest sample in brackets.
 
 {made(run, "make bench-approaches")}
 
-## Where AppSwitch loses
+### Where AppSwitch loses
+
 With the default generator, every new connection passes through the switch on both hosts. Its connection rate is
 therefore below that of the approaches that stay in the kernel, and can be below HAProxy's. Its throughput is at best
 that of plain ports: the data takes the same path.
@@ -74,7 +77,8 @@ A move takes no configuration, but the outage is longer than with a route, ARP e
 at once: `appswitch run` must start the program, and gossip must carry the news. AppSwitch also needs its processes on
 every host, and must start the clients as well as the servers.
 
-## Method
+### Method
+
 Each row has three hosts of its own, one for the clients and two for the service. They are network namespaces on a
 bridge, and share the machine's processors. So the speeds show processor cost, not the limits of a real link.
 
@@ -103,4 +107,4 @@ plane would run those commands for you, and add their own delay.
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

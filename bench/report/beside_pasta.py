@@ -3,7 +3,6 @@
 from ..harness.stats import MISSING, Results
 from .tables import spread, table
 
-FILE = "workload-benchmarks.md"
 CASE = "busy"
 #: The case that has a sample for each run that failed and was repeated.
 FAILED = "failed runs"

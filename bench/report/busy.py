@@ -1,7 +1,8 @@
 """Renders the section of docs/results/performance.md on busy servers."""
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
-from .beside_pasta import FILE, failures, rates
+from .beside_pasta import failures, rates
 from .tables import gaps, made, reflow
 
 NAME = "busy-benchmarks"
@@ -42,4 +43,4 @@ silent clients, and Go has as many pipes in its epoll. Without root, nginx gets
 
 {gaps(results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

@@ -5,7 +5,7 @@ from ..harness.record import Run
 from .tables import made, reflow, spread, table
 
 NAME = "command-benchmarks"
-FILE = "benchmarks.md"
+FILE = "performance.md"
 OWN = Lab.APPSWITCH
 COMMANDS, FIRST_RUN, SANDBOX = "commands", "first-run", "sandbox"
 PS, TAB, HELP, VERSION = "`ps`", "the slowest Tab", "the slowest help", "`--version`"

@@ -1,6 +1,7 @@
 """Renders the section of docs/results/performance.md on Docker, and its plot."""
 
 from ..harness import traps
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import Results, ratio
 from . import charts
@@ -53,7 +54,7 @@ A request to nginx takes {kept} trapped calls on a kept connection, and {new} on
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n", f"{NAME}.svg": _plot(results)}
+    return {PERFORMANCE: reflow(text) + "\n", f"{NAME}.svg": _plot(results)}
 
 
 def _ratio(results: Results, case: str, cell: str) -> float | None:

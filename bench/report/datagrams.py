@@ -1,9 +1,10 @@
 """Renders the section of docs/results/performance.md on UDP and DNS that leave the host."""
 
 from ..harness.lab import Settings
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import ratio
-from .beside_pasta import CASE, FILE, USER, failures, rates
+from .beside_pasta import CASE, USER, failures, rates
 from .tables import figure, gaps, made, reflow
 
 NAME = "datagram-benchmarks"
@@ -46,4 +47,4 @@ ms. The switch caches DNS answers, so only a *new name* for each lookup makes it
 
 {gaps(results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

@@ -1,11 +1,11 @@
 """Renders the section of docs/results/performance.md on failure detection and false alarms."""
 
 from ..harness.lab import Settings
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from .tables import gaps, made, reflow, spread, table
 
 NAME = CASE = "detection"
-FILE = "cluster-benchmarks.md"
 SUSPECT, FAILED, LEFT, RECOVERED, ISOLATED = "suspect", "failed", "left", "recovered", "isolated"
 CLUSTERS = 4
 """The number of clusters that run at the same time. They mostly wait for timers."""
@@ -72,4 +72,4 @@ A suspect host keeps its services.
 
 {gaps(results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

@@ -1,12 +1,12 @@
 """Renders the section of docs/results/performance.md on connects that can fail over."""
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import Results, ratio
 from ..multihost.delay import CONNECTIONS, ONE_WAY_US
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "failover-benchmarks"
-FILE = "cluster-benchmarks.md"
 CASE = "failover"
 WORKER_TIME = f"{CASE} worker time"
 NATIVE, APPSWITCH = NETWORKS = "native", "appswitch"
@@ -53,4 +53,4 @@ the client is nginx. wrk never reads `SO_ERROR`, so each of its connects also wa
 
 {gaps(run.results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

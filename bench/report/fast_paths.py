@@ -4,13 +4,13 @@ from typing import NamedTuple
 
 from appswitch.linux import features
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import Results
 from .busy import IDLE_COUNT
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "fast-path-benchmarks"
-FILE = "benchmarks.md"
 RATE, TIME = "fast paths", "fast paths processor time"
 WITH, WITHOUT = "with", "without"
 #: The idle descriptors of a process that is large, but below the size at which it always gets TCP.
@@ -82,4 +82,4 @@ without it every server would pay for the support of `TCP_DEFER_ACCEPT` and of o
 
 {gaps(run.results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

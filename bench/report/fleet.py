@@ -1,11 +1,11 @@
 """Renders a section of docs/results/performance.md: what ordinary events cost a cluster of many hosts."""
 
 from ..harness.lab import Lab, Settings
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from .tables import gaps, made, reflow, spread, table
 
 NAME = "fleet"
-FILE = "cluster-benchmarks.md"
 OWN = Lab.APPSWITCH
 #: The names of the rows. Those of `REFUSALS` are also commands of programs/fleet.py.
 CONNECTS, DATAGRAMS, SOCKETS = REFUSALS = "connects", "datagrams", "sockets"
@@ -79,4 +79,4 @@ The average member of an idle secure cluster sends {spread(results.get(NAME, SEC
 
 {gaps(results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

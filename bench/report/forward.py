@@ -4,7 +4,6 @@ from ..harness.record import Run
 from .tables import made, reflow, spread, table
 
 NAME = "forward-benchmarks"
-FILE = "benchmarks.md"
 LOCAL, NAMED, VIA = CASES = "local", "named", "via"
 DOWNLOAD, UPLOAD, NEW = CELLS = "download, Gbit/s", "upload, Gbit/s", "new connections a second"
 DIRECT, SOCAT, PLAIN_SOCAT, SSH = "no forwarder", "socat as a program", "socat without AppSwitch", "`ssh -L`"

@@ -1,10 +1,10 @@
 """Renders a section of docs/results/performance.md, which compares an AppSwitch gateway with HAProxy."""
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from .tables import figure, gaps, made, reflow, spread, table
 
 NAME = "gateway-benchmarks"
-FILE = "cluster-benchmarks.md"
 SPEED, MEMORY, EGRESS = "speed", "memory", "egress"
 DIRECT, HAPROXY, EXPOSED = "nothing between", "HAProxy, plain servers", "HAProxy, `--expose`"
 GATEWAY, NO_CORE = "gateway", "gateway, without the core"
@@ -53,4 +53,4 @@ The table has the resident memory of the process in MiB, by the number of idle c
 
 {gaps(results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

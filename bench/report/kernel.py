@@ -5,7 +5,6 @@ from ..harness.stats import Results
 from .tables import gaps, made, reflow, spread, table
 
 NAME = "kernel-benchmarks"
-FILE = "benchmarks.md"
 NATIVE, BRIDGE, DEFAULT, KERNEL, FALLBACK = "native", "bridge", "default", "kernel", "fallback"
 ONE_HOST, TWO_HOSTS = "one-host", "two-hosts"
 NGINX, REDIS, KEPT = "nginx", "Redis", "nginx, kept connections"

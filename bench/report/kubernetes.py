@@ -1,11 +1,11 @@
 """Renders a section of docs/results/performance.md, which compares AppSwitch with kube-proxy."""
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import ratio
 from .tables import figure, gaps, made, reflow, spread, table, trap_table
 
 NAME, REQUESTS = "kubernetes-benchmarks", "requests"
-FILE = "container-benchmarks.md"
 KUBE_PROXY, APPSWITCH = VARIANTS = "kube-proxy", "AppSwitch"
 KEPT, NEW, REMOTE = CELLS = (
     "one node, kept connections",
@@ -35,7 +35,7 @@ and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. Th
 
 {gaps(results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}
 
 
 def counts(run: Run) -> str:

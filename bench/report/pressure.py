@@ -4,12 +4,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import MISSING, Results
 from .tables import figure, gaps, made, reflow, table
 
 NAME = "pressure"
-FILE = "cluster-benchmarks.md"
 BRIDGE, ONE_HOST, TWO_HOSTS, SECURE = NETWORKS = "bridge", "one-host", "two-hosts", "secure"
 FAILURES = "failures"
 BYSTANDER = "failures of the bystander"
@@ -72,7 +72,7 @@ details.
 
 {gaps(run.results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}
 
 
 def _overload(run: Run) -> str:

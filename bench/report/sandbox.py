@@ -5,7 +5,6 @@ from ..harness.stats import Results
 from .tables import made, reflow, spread, table
 
 NAME = "sandbox-benchmarks"
-FILE = "benchmarks.md"
 NATIVE, OWN, PEER = VARIANTS = "native", "`--sandbox`", "sandbox-runtime"
 START, DOWNLOAD = CASES = "start", "download"
 WITH_LAUNCHER, IN_PYTHON = "start", "start, without the compiled launcher"

@@ -5,7 +5,6 @@ from ..harness.record import Run
 from ..harness.stats import Results
 from .tables import made, reflow, spread, table
 
-FILE = "cluster-benchmarks.md"
 CASE = "secure"
 TUNNEL, APPSWITCH, STUNNEL, CLEAR = VARIANTS = "WireGuard", Lab.APPSWITCH, "stunnel", "clear"
 THROUGHPUT, NEW = CELLS = "Gbit/s", "new connections/s"

@@ -1,11 +1,11 @@
 """Renders the section of docs/results/performance.md on the throughput of one TCP stream."""
 
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from . import workloads
 from .tables import gaps, made, reflow
 
 NAME = "stream-benchmarks"
-FILE = f"{workloads.NAME}.md"
 NETWORKS = workloads.COLUMNS
 #: The bytes of one write, by the names that `--only` takes.
 SIZES = {"iperf-1k": 1 << 10, "iperf-128k": 128 << 10}
@@ -30,4 +30,4 @@ Each run of iperf 2 sends one stream for {run.settings.transfer_s:g} s.
 
 {gaps(results)}
 """
-    return {FILE: reflow(text) + "\n"}
+    return {PERFORMANCE: reflow(text) + "\n"}

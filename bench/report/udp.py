@@ -11,7 +11,6 @@ EXCHANGE, ONE_WAY, CPU_TIME = "exchange", "one way", "relay"
 PINNED, UNPINNED = "one core", "unpinned"
 RELAY = "relay"
 SIZES = (100, 1400)
-FILE = "benchmarks.md"
 
 
 def cell(size: int, placement: str) -> str:

@@ -4,6 +4,7 @@ from collections.abc import Mapping, Sequence
 
 from ..harness import traps
 from ..harness.cpu import idle_case
+from ..harness.paths import PERFORMANCE
 from ..harness.record import Run
 from ..harness.stats import Results
 from ..host import web
@@ -96,7 +97,7 @@ pages do almost nothing.
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text) + "\n", PLOT: _plot(results, cells)}
+    return {PERFORMANCE: reflow(text) + "\n", PLOT: _plot(results, cells)}
 
 
 def rates(results: Results, unit: str, cells: Mapping[str, str], without: str = "") -> str:

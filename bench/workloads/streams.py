@@ -28,7 +28,6 @@ PAGE = page.Page(
     list(WORKLOADS),
     partial(runner.measure, WORKLOADS, report.NETWORKS),
     report.files,
-    report.FILE,
     networks=report.NETWORKS,
     switches=runner.switches_among(report.NETWORKS),
 )

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.tooling
 
 def cells(run: Run, name: str) -> list[str]:
     """A row of the page, written from the run as it is stored."""
-    text = report.files(Run.load(run.dump()))["approaches.md"]
+    text = report.files(Run.load(run.dump()))["performance.md"]
     rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in text.splitlines())
     return next(row[1:] for row in rows if row[0] == name)
 

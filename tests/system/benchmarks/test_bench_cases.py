@@ -119,7 +119,7 @@ def test_the_host_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(footprint, "_start_idle_programs", lambda lab, switch, count: [None] * count)
     host.measure(lab, [case for case in host.CASES if case != allow_list.CASE])
     assert list(lab.results.gaps()) == []
-    text = host.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]
+    text = host.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["performance.md"]
     assert "not measured" not in text
 
 
@@ -174,5 +174,5 @@ def test_the_count_of_requests_of_wrk() -> None:
 def test_the_udp_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     udp.measure(lab, ["all"])
     assert list(lab.results.gaps()) == []
-    text = udp.PAGE.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]
+    text = udp.PAGE.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["performance.md"]
     assert "not measured" not in text

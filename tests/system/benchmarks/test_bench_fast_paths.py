@@ -22,7 +22,7 @@ from appswitch.linux import features
 def test_each_fast_path_has_a_workload_and_a_published_row():
     assert list(cases.CASES) == list(report.ROWS)
     assert {row.path for row in report.ROWS.values()} == set(features.FAST_PATHS)
-    page = (PAGES_DIR / report.FILE).read_text()
+    page = (PAGES_DIR / PAGE.file).read_text()
     assert [row for row in report.ROWS.values() if f"| `{row.path}`: {row.workload} " not in page] == []
 
 

@@ -71,7 +71,7 @@ def test_a_page_is_regenerated_from_saved_results(measured: list[str], tmp_path:
     assert [figure["samples"] for figure in kept["figures"]] == [[1, 2, 4], [3, 5, 4]]
     assert page.main(one, ["--again", "--write", str(second)]) == 0
     assert len(measured) == 2, "nothing was measured the second time"
-    assert (first / "benchmarks.md").read_text() == (second / "benchmarks.md").read_text()
+    assert (first / "performance.md").read_text() == (second / "performance.md").read_text()
 
 
 @pytest.mark.parametrize(("steal", "is_disturbed"), [(50, False), (380, True)])
@@ -79,7 +79,7 @@ def test_steal_time_keeps_a_run_out_of_the_docs(measured, tmp_path, monkeypatch,
     ticks = iter([Counter(user=7, steal=9000), Counter(user=7 + 1000 - steal, steal=9000 + steal)])
     monkeypatch.setattr(cpu, "read_ticks", lambda: next(ticks))
     monkeypatch.setattr(page, "PAGES_DIR", tmp_path)
-    file = tmp_path / "benchmarks.md"
+    file = tmp_path / "performance.md"
     file.write_text("earlier figures")
     one = made_up(measured, {NATIVE: [1], OWN: [3]})
     assert page.main(one, []) == int(is_disturbed)
@@ -148,7 +148,7 @@ def test_missing_results_are_reported(measured: list[str], tmp_path: Path, capsy
     assert page.main(one, ["--again"]) == 1
     assert "measure first" in capsys.readouterr().err
     assert page.main(one, ["--write", str(tmp_path)]) == 1
-    text = (tmp_path / "benchmarks.md").read_text()
+    text = (tmp_path / "performance.md").read_text()
     assert f"- stores, {OWN}: redis is not there ({CELL})" in text
     assert row(text, CELL)[2:4] == ["not measured"] * 2
 
@@ -175,7 +175,7 @@ def test_the_host_page_has_medians_ranges_and_ratios() -> None:
         ("http", "nginx as a proxy, only clients keep connections", BRIDGE, [1000]),
         ("http", "nginx as a proxy, only clients keep connections", OWN, [1500]),
     )
-    text = host.write(run)["benchmarks.md"]
+    text = host.write(run)["performance.md"]
     cells = ["20 (10 to 40)", "4 (4 to 4)", "9 (8 to 10)", "2.25"]
     assert row(text, CELL)[:4] == cells
     assert row(text, "blocking server, one core")[:3] == ["100", "250", "2.50"]
@@ -189,14 +189,14 @@ def test_the_host_page_has_medians_ranges_and_ratios() -> None:
 def test_a_page_says_if_the_machine_was_not_idle(cores: str, is_busy: bool) -> None:
     run = run_of()
     run.machine[machine.IDLE] = cores
-    text = " ".join(host.write(run)["benchmarks.md"].split())
+    text = " ".join(host.write(run)["performance.md"].split())
     assert (f"**not idle** before the run ({cores} cores idle)" in text) == is_busy
 
 
 def test_alternatives_are_compared_within_each_round() -> None:
     cell = "nginx, new connections"
     run = run_of(("peers", cell, OWN, [100, 600, 400]), ("peers", cell, "two HAProxy", [100, 300, 800]))
-    assert row(host.write(run)["benchmarks.md"], cell) == ["1.00 (0.50 to 2.00)", "not measured", "not measured"]
+    assert row(host.write(run)["performance.md"], cell) == ["1.00 (0.50 to 2.00)", "not measured", "not measured"]
 
 
 @pytest.mark.parametrize(("load", "is_saturated"), [(0.3, False), (0.9, True)])
@@ -208,7 +208,7 @@ def test_a_saturated_link_is_reported(load: float, is_saturated: bool) -> None:
         ("delay worker time", cell, OWN, [250]),
         ("delay link load", cell, "native", [load]),
     )
-    text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
+    text = cluster.PAGE.write(run)["performance.md"]
     assert row(text, cell)[2:] == ["0.75", "250"]
     assert ("rates: blocking, 1 instance, native." in " ".join(text.split())) == is_saturated
 
@@ -221,7 +221,7 @@ def test_a_cluster_s_page() -> None:
         ("propagation", "new listener", OWN, range(1, 101)),
         ("idle", "CPU", OWN, [1, 2, 3]),
     )
-    text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
+    text = cluster.PAGE.write(run)["performance.md"]
     assert row(text, "connect, 1 byte each way, close, µs; one core") == ["50.0", "300", "6.00", "400 (8.00)"]
     assert row(text, "new listener") == ["50.0", "100", "100"]
     assert "2.0 (1.0 to 3.0) ms" in text
@@ -229,7 +229,7 @@ def test_a_cluster_s_page() -> None:
 
 def test_the_fleet_page_has_packets_and_processor_time() -> None:
     run = run_of(("fleet", "unnamed", OWN, [9]), ("fleet", "many instances", OWN, [1, 2, 3]))
-    text = fleet.PAGE.write(run)["cluster-benchmarks.md"]
+    text = fleet.PAGE.write(run)["performance.md"]
     assert row(text, "each of 100 unnamed") == ["9"]
     assert row(text, "… with 40 instances") == ["2.00 (1.00 to 3.00)"]
 
@@ -238,7 +238,7 @@ def test_the_detection_page_has_a_row_for_each_case() -> None:
     report = detection.report
     assert {case for case, _ in report.TIMES} | set(report.ALARMS) == set(detection.CASES)
     run = run_of(("detection", "kill", "failed", [4, 5, 6]), ("detection", "loss", "suspect", [2]))
-    text = detection.PAGE.write(run)["cluster-benchmarks.md"]
+    text = detection.PAGE.write(run)["performance.md"]
     assert row(text, "a host is killed") == ["5.0 (4.0 to 6.0)"]
     assert row(text, "all hosts lose") == ["2", "not measured"]
     assert "`make bench-detection`" in text
@@ -250,7 +250,7 @@ def test_udp_s_page() -> None:
         ("exchange", "100 bytes, one core", OWN, [25]),
         ("one way", "1400 bytes, unpinned", OWN, [30_000, 40_000]),
     )
-    exchanges, _, ways = udp.PAGE.write(run)["benchmarks.md"].partition("| thousands")
+    exchanges, _, ways = udp.PAGE.write(run)["performance.md"].partition("| thousands")
     assert row(exchanges, "100 bytes, one core") == ["20.0", "not measured", "25.0", "not measured", "1.25"]
     assert row(ways, "1400 bytes, unpinned")[2] == "35.0 (30.0 to 40.0)", "thousands"
 

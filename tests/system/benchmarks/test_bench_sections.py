@@ -35,6 +35,8 @@ HEADINGS = {
     "features.containers": "## Docker",
     "features.app_docker": "## A copy's published ports",
     "features.kubernetes": "## Kubernetes",
+    "fast_paths.__main__": "## Fast paths",
+    "approaches.__main__": "## Approaches, measured",
 }
 DATE = "2000-01-02"
 

@@ -115,7 +115,7 @@ def test_the_page_divides_within_rounds_and_the_counts_are_printed():
     after = {"traps": 650, "core_calls": 500, "python_events": 12}
     traps.record(run.results, report.CASE, "gunicorn", before, after, 100)
     files = PAGE.write(run)
-    text = files["workload-benchmarks.md"]
+    text = files["performance.md"]
     [rates], [counts] = (rows(each, "gunicorn behind nginx") for each in (text, PAGE.details(run)))
     assert rates == ["200 (100 to 400)", "0.80 (0.50 to 0.90)"]
     assert counts[:3] == ["6.00", "1.40", "0.05"]
@@ -130,7 +130,9 @@ def test_options_choose_what_is_measured(results_dir, capsys):
     def measure(lab, cases):
         calls.append((cases, lab.networks, lab.settings.rounds, lab.settings.requests_s))
 
-    made_up = page.Page("name", ["go", "udp"], measure, lambda run: {"name.md": "text"}, networks=report.NETWORKS)
+    made_up = page.Page(
+        "name", ["go", "udp"], measure, lambda run: {"performance.md": "text"}, networks=report.NETWORKS
+    )
     for arguments in ("--only udp,go --only udp --networks bridge,appswitch --rounds 2 --seconds 3", "--no-write"):
         assert page.main(made_up, arguments.split()) == 0
     assert calls == [(["udp", "go"], ["bridge", "AppSwitch"], 2, 3), (["go", "udp"], [], FULL.rounds, 1)]
