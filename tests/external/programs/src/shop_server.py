@@ -1,4 +1,4 @@
-"""The README's `api` or `web`. Each answers with its name, followed by the answer of the part that it needs."""
+"""The guide's `api` or `web`. Each answers with its name, followed by the answer of the part that it needs."""
 
 import os
 import socket
