@@ -2,7 +2,6 @@
 
 import re
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -11,13 +10,12 @@ from appswitch.features.containers.engines.facts import Facts
 from appswitch.features.containers.runtime.options import decide
 from appswitch.model.identity import Refusal
 from appswitch.model.sandbox import request as sandbox_request
-from support import modes, needs
+from support import manual, modes, needs
 from support.hosts import Hosts
 from system.kernel.using import need_hooks
 
 pytestmark = [pytest.mark.extended, pytest.mark.same_without_core]
 
-PAGE = Path(__file__).parents[3] / "docs/reference/generators.md"
 COLUMNS = ["--generator=seccomp", "--generator=ptrace", "--generator=kernel", "--sandbox"]
 #: The table's columns stand for the first, and the others name users or files.
 LEFT_OUT = {"--generator", "--name", "--user", "--run-dir", "--profile", "--egress-proxy-password-file"}
@@ -31,7 +29,8 @@ COMPANIONS = {"--health-": "--health=tcp", "--at": "--expose=8001:80", "--wait-"
 
 def documented():
     """Return the cells of each row, by each of its options."""
-    rows = [line.split("|")[1:-1] for line in PAGE.read_text().splitlines() if line.startswith("| `")]
+    lines = manual.section("reference/generators.md", "Which options combine").splitlines()
+    rows = [line.split("|")[1:-1] for line in lines if line.startswith("| `")]
     return {
         option: [cell.strip() == "yes" for cell in cells]
         for options, *cells in rows
