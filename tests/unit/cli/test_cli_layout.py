@@ -6,7 +6,7 @@ import re
 import pytest
 from rich.cells import cell_len
 
-from appswitch.cli.commands.app.tables import parts_table
+from appswitch.cli.commands.app.view import parts_table
 from appswitch.cli.output import layout
 from appswitch.cli.output.formatting import GrowingTable, table
 

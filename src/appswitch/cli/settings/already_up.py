@@ -12,14 +12,15 @@ from appswitch.cli import readiness
 from appswitch.cli.commands.join import membership_message, warn_if_unreachable
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.parsing.options import Values
-from appswitch.cli.settings import cluster_upgrade, saved, startup
+from appswitch.cli.settings import saved, startup
 from appswitch.cli.settings.sources import Config
 from appswitch.cli.which_switch import ALREADY_UP
 from appswitch.cluster.router.membership import SavedOption, saved_options
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
+from appswitch.control.requests import GetStatus, JoinCluster, ListMembers, ServeMetrics, SyncSettings, UpgradeSwitch
+from appswitch.model.cluster import host_release
 from appswitch.switch import address_range
 from appswitch.switch.settings.cluster import resolve_membership
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SwitchSpec
@@ -63,7 +64,7 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
     switch, keep_settings = _read_settings(run_dir), values.flag("--keep-settings")
     tunnel = {key: text for key, text in config.cluster.request().items() if key.startswith("tunnel_")}
     if values.flag("--upgrade"):
-        cluster_upgrade.check(run_dir)
+        _check_cluster_allows_upgrade(run_dir)
     if not keep_settings:
         diff = _check(values, switch, config)
         node = {key: text for key, text in config.cluster.request().items() if key not in ("token", *tunnel)}
@@ -190,6 +191,12 @@ def warn_if_no_gateway(run_dir: RunDir) -> None:
     """Warn if the policy refuses this host its gateway role."""
     if refusal := client.request(run_dir, GetStatus())["result"].get("policy", {}).get("gateway_refusal"):
         warn(health.refused_gateway(refusal))
+
+
+def _check_cluster_allows_upgrade(run_dir: RunDir) -> None:
+    """Raise SwitchError if this release would refuse a live member of the running switch's cluster."""
+    if refusal := host_release.upgrade_refusal(client.request(run_dir, ListMembers())["result"]):
+        raise SwitchError(f"the switch keeps running unchanged, because {refusal}")
 
 
 def _upgrade(run_dir: RunDir) -> str:

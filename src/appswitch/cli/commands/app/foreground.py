@@ -1,28 +1,40 @@
-"""Waits for the parts that `appswitch app up` or `restart` has started, and shows their output and URLs."""
+"""Waits for the parts that `appswitch app up` or `restart` has started, and shows their output and URLs.
+
+Plain `localhost` leads to the *focused* one of an application's copies. So the command also says which plain URLs lead
+to this copy, and warns of variables whose plain URLs lead to another.
+"""
 
 import os
+import re
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from appswitch.app import keyboard, status
-from appswitch.app.copy import hosts, stopping
+from appswitch.app import keyboard, logs, status
+from appswitch.app.copy import hosts, planning, stopping
 from appswitch.app.copy.apply import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
+from appswitch.app.file.document import format_names
 from appswitch.app.keyboard import Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.output import Printer
+from appswitch.app.parts import readiness
+from appswitch.app.plan import URL_VARIABLE
 from appswitch.app.session import Session
 from appswitch.app.user_terminal import WITHOUT_TERMINAL, MessagePrinter, UserTerminal
-from appswitch.cli.commands.app import plain_urls, stop
+from appswitch.cli.commands.app import stop
 from appswitch.cli.main import print_status, print_stderr, warn
-from appswitch.model.apps.url_names import localhost_url
+from appswitch.control.errors import SwitchError
+from appswitch.model.apps.url_names import localhost_url, with_host
 from appswitch.util.text import diagnostics
 
 #: Seconds. The list of URLs follows a pause in the output, so that it comes after the servers' own greetings.
 _PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
 _ENDED_STATES = (status.EXITED, status.FAILED, status.STOPPED)
+
+_PLAIN_URL = re.compile(r"\bhttps?://(?:localhost|127\.0\.0\.1|\[::1\]):([0-9]{1,5})\b", re.IGNORECASE)
 
 
 def start_detached(
@@ -63,7 +75,7 @@ def start_detached(
             on_started()
         for url in status.urls(session.rows):
             print_status(url)
-        plain = plain_urls.find(request, status.urls(session.rows))
+        plain = _find_plain_urls(request, status.urls(session.rows))
         if plain.urls:  # not as URLs, because scripts expect those to always lead to this copy
             places = ", ".join(urlsplit(url).netloc for url in plain.urls)
             print_stderr(f"{request.plan.name} has the focus, so it is also at {places}")
@@ -179,7 +191,7 @@ def start_attached(
             if ready_urls := new_urls():
                 listed |= ready_urls
                 is_ok = all(row.is_ok for row in session.rows if row.key in own_keys)
-                plain = plain_urls.find(request, ready_urls)
+                plain = _find_plain_urls(request, ready_urls)
                 if plain.warning and not has_warned:
                     has_warned = True
                     errors().write(diagnostics.line(diagnostics.warning(plain.warning)).decode())
@@ -203,3 +215,40 @@ def start_attached(
         request.errors.print_failures(session.rows)
     failed = any(row.has_failed or row.state == status.BLOCKED for row in session.rows)
     return max(session.exit_code or int(failed), stop.report_survivors(session.survivors))
+
+
+class _PlainUrls(NamedTuple):
+    urls: dict[str, str]  # those that lead to the copy, with the names of their parts
+    warning: str | None  # about variables with those that do not
+
+
+def _find_plain_urls(request: StartRequest, urls: Mapping[str, str]) -> _PlainUrls:
+    """Ask the switch which ports of the copy's `urls` have the focus. `urls` maps URLs to the names of parts."""
+    plan = request.plan
+    try:
+        programs = readiness.observe(request.state.run_dir, plan.digest).own_programs(plan.digest) if urls else []
+    except SwitchError:
+        programs = []
+    if not programs:
+        return _PlainUrls({}, None)
+    focused = {port for program in programs for port in program.localhost}
+    ports = {url: urlsplit(url).port or 80 for url in urls}
+    plain: dict[str, str] = {}
+    for url, name in urls.items():
+        if ports[url] in focused:
+            plain.setdefault(with_host(url, "localhost"), name)
+    shell = planning.environment()
+    variables = (item for key in request.keys for item in (shell | plan.parts[key].env).items())
+    return _PlainUrls(plain, _plain_url_warning(variables, set(ports.values()) - focused))
+
+
+def _plain_url_warning(variables: Iterable[tuple[str, str]], unfocused: Collection[int]) -> str | None:
+    """Return a warning if variables have URLs of plain localhost at the `unfocused` ports. It quotes no value."""
+    found = [(name, port) for name, value in variables for port in _PLAIN_URL.findall(value) if int(port) in unfocused]
+    if not found:
+        return None
+    places, names = format_names(f"localhost:{port}" for _, port in found), format_names(name for name, _ in found)
+    return (
+        f"{places} in {logs.clean(names)} leads a browser to another copy, which has the focus: run "
+        f"`appswitch app browse` or `appswitch app focus`, or write ${{{URL_VARIABLE}}} instead"
+    )

@@ -1,32 +1,39 @@
 """`appswitch app up`, `restart` and `run`: the subcommands that start parts, the entries of an application file.
 
-Each locates the copy, loads its plan, compares that with what runs, and applies the difference (`app/copy/`).
+Each locates the copy, loads its plan, compares that with what runs, and applies the difference (`app/copy/`). `run`
+then runs its command inside the copy, and `up` runs a new worktree's setup command in the same way.
 """
 
 import os
-from contextlib import chdir, closing
+import signal
+from collections.abc import Sequence
+from contextlib import chdir, closing, suppress
 from functools import partial
 from pathlib import Path
 
-from appswitch.app import delegate, logs, status
-from appswitch.app.command import become
+from appswitch.app import delegate, logs, servers, status
+from appswitch.app.command import become, run_command
 from appswitch.app.copy import apply, compare, docker, planning, preparation, start_commands
-from appswitch.app.copy.apply import StartRequest
+from appswitch.app.copy.apply import StartRequest, handling_signals
 from appswitch.app.copy.choices import Intent
 from appswitch.app.copy.compare import CopyChange
 from appswitch.app.copy.deploy import DeployOptions
 from appswitch.app.copy.locate import Locator
+from appswitch.app.file import releases
 from appswitch.app.parts import diagnosis, readiness
-from appswitch.app.plan import Plan
+from appswitch.app.plan import APP_VARIABLE, Plan
+from appswitch.app.store.state import StateDir
 from appswitch.cli import which_switch
-from appswitch.cli.commands.app import arguments, browse, foreground, in_copy
+from appswitch.cli.commands.app import arguments, browse, foreground
 from appswitch.cli.commands.run import find_or_start_switch
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.parsing.options import Option, UsageError, Values
-from appswitch.control import client
+from appswitch.control import client, paths
 from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.launch.foreground import start_child
+from appswitch.linux.process import signalling
 
 FORGET_COMMAND = Option("--forget-command", "", "forget the command that was given after --, and use the folder's file")
 #: These options lose no effect if nothing starts.
@@ -74,7 +81,7 @@ def _run_setup(line: str, change: CopyChange, options: DeployOptions) -> StartRe
     print_stderr(f"setting up {change.plan.name} with `{logs.clean(line)}`")
     folder = os.path.realpath(os.path.dirname(change.plan.file))
     with chdir("."):
-        code = in_copy.run_and_wait(*in_copy.prepare(change.plan, request.state, ["/bin/sh", "-c", line], folder))
+        code = _run_and_wait(*_prepare_in_copy(change.plan, request.state, ["/bin/sh", "-c", line], folder))
     if code:
         with closing(session):
             request.release()
@@ -144,7 +151,7 @@ def run(values: Values, command: list[str]) -> int:
         plan = plan._replace(docker=None)
     elif plan.docker is None and request.state.has_runner() and not placement.previous_status().distributed:
         plan = docker.unserved(copy, plan, placement.state)
-    argv, env = in_copy.prepare(plan, placement.state, command)
+    argv, env = _prepare_in_copy(plan, placement.state, command)
     if change.runs_elsewhere:
         if problem := readiness.name_conflict(plan, readiness.observe(run_dir, plan.digest, plan.hosts)):
             raise SwitchError(problem)
@@ -166,7 +173,7 @@ def run(values: Values, command: list[str]) -> int:
         if not session.is_kept:
             delegate.decline()
         # If the application stays up by itself, this process can become the command. Otherwise it must stop it later.
-        code = None if session.is_kept else in_copy.run_and_wait(argv, env)
+        code = None if session.is_kept else _run_and_wait(argv, env)
         request.release()
     if code is None:
         become(argv, env)
@@ -178,3 +185,53 @@ def _find_switch_for_command(run_dir: str | None) -> ControlConnection:
         return connection
     delegate.decline()
     return find_or_start_switch(run_dir)
+
+
+def _prepare_in_copy(
+    plan: Plan, state: StateDir, command: Sequence[str], folder: str = ""
+) -> tuple[list[str], dict[str, str]]:
+    """Return the argv and the variables that run a command in `folder`, or else here. This may change the directory."""
+    variables = plan.env | {APP_VARIABLE: plan.name} | _switch_variable(plan, state.run_dir)
+    variables |= {"PWD": folder} if folder else {}
+    options, shell = servers.command_options(plan), planning.environment_in(plan, state)
+    launch = plan.launch(options, folder or _command_folder(plan), shell, variables)
+    if folder or plan.sandbox or releases.link_in(Path(plan.file).parent):  # the shell may be in an earlier release
+        os.chdir(launch.folder)
+    return run_command(state.run_dir, launch.options, command), launch.env
+
+
+def _run_and_wait(argv: list[str], env: dict[str, str]) -> int:
+    """Run a command and return its exit code, as a shell does. SIGINT and SIGQUIT reach it from the terminal."""
+
+    def unless_ignored(*signums: int) -> list[int]:
+        return [signum for signum in signums if signal.getsignal(signum) != signal.SIG_IGN]
+
+    def forward(signum: int, _: object) -> None:
+        try:
+            signalling.send(child.send_signal, child.pid, signum)
+        except signalling.SignalDenied as denial:
+            warn(str(denial))
+
+    with handling_signals(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
+        child = start_child(argv, env)
+        forwarded = unless_ignored(signal.SIGTERM, signal.SIGHUP)
+        with handling_signals(forward, forwarded):
+            code = child.wait()
+    return code if code >= 0 else 128 - code
+
+
+def _switch_variable(plan: Plan, run_dir: RunDir) -> dict[str, str]:
+    """Return the variable that names the copy's switch, if commands under `app run` would not find that otherwise."""
+    uid = os.geteuid()
+    named = paths.explicit_run_dir(None, os.environ)
+    found = [named] if named else [paths.user_run_dir(os.environ, uid), *paths.default_run_dirs(uid)]
+    return {} if plan.sandbox or run_dir in found else {paths.RUN_DIR_VARIABLE: run_dir.path}
+
+
+def _command_folder(plan: Plan) -> str:
+    """Return the current folder for a command of `app run`, or the application's if its sandbox lacks that."""
+    with suppress(OSError):
+        folder = os.path.realpath(releases.absolute("."))
+        if plan.sandbox is None or plan.sandbox.shows(folder):
+            return folder
+    return os.path.realpath(os.path.dirname(plan.file))

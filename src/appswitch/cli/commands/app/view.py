@@ -6,7 +6,7 @@ A part is an entry of the application file, and a copy is one running applicatio
 import math
 import shlex
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from functools import partial
 from itertools import islice
@@ -16,15 +16,15 @@ from appswitch.app.copy import hosts, planning
 from appswitch.app.copy.discovery import Run
 from appswitch.app.copy.locate import Locator
 from appswitch.app.file.document import EXTERNAL
-from appswitch.app.output import Printer, has_color
+from appswitch.app.output import Printer, color_states, has_color
 from appswitch.app.parts import listing
 from appswitch.app.runner import warnings
 from appswitch.app.session import Session
 from appswitch.cli.commands.app import arguments, stop
 from appswitch.cli.commands.app.focus import warn_of_taken_ports
-from appswitch.cli.commands.app.tables import parts_table
 from appswitch.cli.main import print_result, print_stderr, warn
-from appswitch.cli.output.formatting import Row, report, terminal_width
+from appswitch.cli.output import layout
+from appswitch.cli.output.formatting import Row, printable, report, table, terminal_width
 from appswitch.cli.parsing.options import UsageError, Values
 from appswitch.features.forward.job import shown_command
 from appswitch.model.apps.url_names import localhost_url
@@ -32,6 +32,10 @@ from appswitch.util.text.number import whole
 
 COLUMNS = ["part", "state", "pid", "ports", "focus", "links", "detail"]
 _LINES_PER_WRITE = 500
+
+_DROPPABLE_COLUMNS = "NAME KIND PID"
+#: These columns are the same for all parts of a copy.
+_COPY_COLUMNS = ("app", "folder")
 
 
 def ps(values: Values, _: list[str]) -> int:
@@ -210,3 +214,25 @@ def check(values: Values, _: list[str]) -> int:
         for part in plan.parts.values()
     ]
     return _report_columns(values, rows, ["part", "name", "kind", "needs", "links", "command"])
+
+
+def parts_table(rows: Sequence[Row], columns: Sequence[str], width: int | None, *, color: bool) -> str:
+    """Format these columns of the rows. If those of several copies are too wide, each copy gets a table of its own."""
+    header = [name.upper() for name in columns]
+    cells = [[printable(row[name]) for name in columns] for row in rows]
+    if width is not None and "app" in columns and layout.total_width(layout.least_widths(header, cells, width)) > width:
+        return _table_per_copy(rows, columns, width, color=color)
+    text = table(header, cells, width, _DROPPABLE_COLUMNS)
+    return color_states(text) if color and "state" in columns else text
+
+
+def _table_per_copy(rows: Sequence[Row], columns: Sequence[str], width: int, *, color: bool) -> str:
+    by_heading: dict[str, list[Row]] = {}
+    for row in rows:
+        by_heading.setdefault(printable(f"{row['app']} in {row['folder']}"), []).append(row)
+    part_columns = [name for name in columns if name not in _COPY_COLUMNS]
+    sections = []
+    for heading, parts in by_heading.items():
+        lines = parts_table(parts, part_columns, width - 2, color=color).splitlines()
+        sections.append("\n".join([*layout.wrap(heading, width), *(f"  {line}" for line in lines)]))
+    return "\n\n".join(sections)
