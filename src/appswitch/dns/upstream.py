@@ -3,15 +3,21 @@
 The id, the question's letter case and EDNS (RFC 6891, 6.2.6) belong to one hop. EDNS options are neither forwarded nor
 cached for other clients. Answers are cached for their TTL (RFC 2181, 5; RFC 2308, 5) as whole messages, by question, so
 the extra records of one answer are never used for another question. The caller supplies the time.
+
+The cache learns whether a server varies the order of a name's addresses, and rotates them in a cached answer if it
+does. Most clients use the first address, so a cache would otherwise send all of them to one. Only the addresses move.
+Names and compression pointers stay in place, and a signature does not depend on the order (RFC 4034, 6.3).
+
+Each lookup of a name with several addresses is forwarded until the order has changed, or has been the same
+`FIXED_AFTER` times. Only then does the cache answer.
 """
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import NamedTuple
 
 from appswitch.dns import message as dns
-from appswitch.dns import round_robin
 
 #: At either limit, the least recently used answer is dropped.
 MAX_ENTRIES, MAX_SIZE = 2048, 4 << 20  # of the cache: answers, and their total bytes
@@ -22,6 +28,10 @@ NO_IPV6_LIFETIME = 1
 _TTL_STEP = 1  # seconds by which a cached answer's TTLs count down; in between, its copies stay valid
 _INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 8)
 _MIN_SOA_SIZE = 22  # bytes of data: two empty names and five numbers, of which the last limits negative caching
+
+#: An order is deliberate after this many answers in a row. A shuffle of two addresses passes for that once in 128.
+FIXED_AFTER = 8
+_ADDRESS_SIZES = {dns.A: 4, dns.AAAA: 16}
 
 
 @lru_cache(maxsize=8)  # it is needed to ask the cache, and to store and reuse the answer
@@ -64,7 +74,7 @@ class UpstreamAnswer(NamedTuple):
 
     def rotated(self) -> UpstreamAnswer:
         """Return the answer with its first address moved to the end."""
-        message = round_robin.rotate(self.message, self.address_spans)
+        message = _rotate(self.message, self.address_spans)
         return UpstreamAnswer(message, self.ttl_offsets, self.lifetime, self.address_spans)
 
     def for_client(self, query: dns.Query, raw: bytes, over_tcp: bool, age: int | None = None) -> bytes:
@@ -118,15 +128,58 @@ def read(message: bytes) -> UpstreamAnswer:
     elif not is_cacheable:
         lacks_ipv6 = qtype == dns.AAAA and rcode == dns.NOERROR and not authority  # otherwise it is a referral
         lifetime = min(lifetime, NO_IPV6_LIFETIME) if lacks_ipv6 else 0
-    spans = () if qtype == dns.ANY else round_robin.address_spans(message, requested)
+    spans = () if qtype == dns.ANY else _address_spans(message, requested)
     return UpstreamAnswer(bytes(patched[:last]), tuple(ttl_offsets), lifetime, spans)
+
+
+class _AddressOrder(NamedTuple):
+    """What a server's answers have shown: that their order varies, or how many in a row have had the same."""
+
+    varies: bool = False
+    repeats: int = 1
+
+    @property
+    def is_known(self) -> bool:
+        return self.varies or self.repeats >= FIXED_AFTER
+
+    def after(self, old: Sequence[bytes], new: Sequence[bytes], *, has_expired: bool) -> _AddressOrder:
+        """Return what is known once an answer with the addresses `new` has followed one with `old`.
+
+        Addresses that have come or gone do not count. A change after the TTL may be deliberate, so it proves nothing.
+        """
+        common = set(old) & set(new)
+        is_same = len({next((each for each in addresses if each in common), None) for addresses in (old, new)}) == 1
+        if is_same and not self.varies:
+            return _AddressOrder(repeats=self.repeats + 1)
+        return _AddressOrder(varies=not has_expired)
+
+
+def _address_spans(message: bytes, records: Sequence[dns.ResourceRecord]) -> tuple[slice, ...]:
+    """Return where the addresses of records of one type are, or nothing unless they are several of one name."""
+    if len(records) < 2:
+        return ()
+    first = records[0]
+    owners = message[first.offset : first.fields], dns.pointer(first.offset)
+    for record in records:
+        is_address = record.rclass == dns.IN and record.end - record.data == _ADDRESS_SIZES.get(record.rtype)
+        if not is_address or message[record.offset : record.fields] not in owners:
+            return ()
+    return tuple(slice(record.data, record.end) for record in records)
+
+
+def _rotate(message: bytes, spans: Sequence[slice]) -> bytes:
+    """Return the message with its first address moved to the end."""
+    rotated = bytearray(message)
+    for index, span in enumerate(spans):
+        rotated[spans[index - 1]] = message[span]
+    return bytes(rotated)
 
 
 @dataclass(slots=True)
 class _CachedAnswer:
     answer: UpstreamAnswer
     stored_at: float
-    order: round_robin.AddressOrder
+    order: _AddressOrder
 
     def age(self, now: float) -> int:
         return int((now - self.stored_at) / _TTL_STEP) * _TTL_STEP
@@ -173,7 +226,7 @@ class Cache:
 
     def put(self, key: Hashable, answer: UpstreamAnswer, now: float) -> None:
         """Store an answer that has just arrived, unless it is uncacheable or too large."""
-        order = round_robin.AddressOrder()
+        order = _AddressOrder()
         if answer.address_spans and (old := self._entries.get(key)) is not None:
             order = old.order.after(old.answer.addresses, answer.addresses, has_expired=old.has_expired(now))
         self._drop(key)

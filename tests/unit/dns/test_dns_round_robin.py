@@ -5,8 +5,7 @@ from collections import Counter
 import dnslib
 import pytest
 
-from appswitch.dns.round_robin import FIXED_AFTER
-from appswitch.dns.upstream import Cache, read
+from appswitch.dns.upstream import FIXED_AFTER, Cache, read
 
 TTL = 30
 
