@@ -3,8 +3,8 @@
 Start reading at `focus.py`. Several copies of an application may want the same port of the host, and the *focus* says
 which one gets it.
 
-When the focus moves, `focus.py` ranks the copies (`model/apps/focus.py`) and writes that to the table. `focus_ports.py`
-moves exposed and forwarded ports between programs, and `stale_connections.py` makes browsers reconnect.
+When the focus moves, `focus.py` ranks the copies (`model/apps/focus.py`), writes that to the table, and makes browsers
+reconnect. `focus_ports.py` moves exposed and forwarded ports between programs.
 
 The same update then lets `program_ports.py` give the remaining ports to the programs of `run --forward`. Both open and
 close them with `assigned_ports.py`.

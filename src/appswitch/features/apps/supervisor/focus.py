@@ -3,24 +3,30 @@
 A *copy* is one running application. It lives for as long as one of its programs or its *runner* does, which is the
 process that starts and restarts them. The state is in the service table, where workers read it and the next supervisor
 finds it.
+
+When a copy loses the focus, the connections that browsers keep alive to it are closed. Otherwise a reload of
+http://localhost:PORT would still show that copy. The worker has marked these connections when it delivered them
+(`features/apps/worker/focus_mark.py`). Others stay open, such as those of named URLs, psql or a debugger.
 """
 
 import logging
 import os
 import select
 import signal
-from collections.abc import Callable
+import socket
+from collections.abc import Callable, Container
 from contextlib import closing, suppress
 from functools import partial
 
 from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import InheritRank, ReportCheckouts, ReportPartPorts, ReserveNames, SetFocus
-from appswitch.features.apps.supervisor import focus_ports, stale_connections
+from appswitch.features.apps.supervisor import focus_ports
 from appswitch.features.apps.supervisor.assigned_ports import AssignedPorts
 from appswitch.features.apps.supervisor.focus_ports import FocusPorts, Members
 from appswitch.features.apps.supervisor.idle_ports import IdlePorts
 from appswitch.features.apps.supervisor.program_ports import ProgramPorts
+from appswitch.features.apps.worker import focus_mark
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.process import procfs
 from appswitch.model.apps import app_tags, folder_routing, page_routing
@@ -30,7 +36,7 @@ from appswitch.model.apps.url_names import NameOwner, UrlNames
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options.exposure import Exposure
 from appswitch.switch import published_ports
-from appswitch.switch.policy import owners
+from appswitch.switch.policy import cut_sockets, owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
@@ -335,7 +341,7 @@ class Focus:
             if copy.key in members and ((uid, port) not in winners or winners[uid, port].key != copy.key):
                 lost.setdefault(copy.key, set()).add(port)
         for key, ports in lost.items():
-            work, finish = partial(stale_connections.close, members[key], ports), self._begin()
+            work, finish = partial(_shut_down_marked, members[key], ports), self._begin()
             fds = [entry.diags.queries for entry in members[key]]
             try:
                 self._context.forks.spawn("appswitch-focus", work, fds, signal.SIGTERM, partial(_call, finish))
@@ -348,6 +354,14 @@ class Focus:
         for client in waiting:
             if client in self._context.control:  # it is still connected
                 self._context.control.finish(client, reply)
+
+
+def _shut_down_marked(entries: list[ProgramEntry], host_ports: Container[int]) -> None:
+    """Shut down the marked connections that these programs got at these ports of the host."""
+    for sock in cut_sockets.program_sockets(entries):
+        with suppress(OSError):  # the client has reset it
+            if sock.family != socket.AF_UNIX and focus_mark.has(sock.fileno()) and sock.getsockname()[1] in host_ports:
+                sock.shutdown(socket.SHUT_RDWR)
 
 
 def _fitness_for_notice(page_port: int, entry: ProgramEntry) -> tuple[bool, bool, bool]:
