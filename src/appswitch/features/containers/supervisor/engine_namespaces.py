@@ -6,6 +6,10 @@ engine namespace's ID is its namespace cookie, and `fds["engine"]` is a socket i
 appswitch.* label. With `engine_first`, a container uses the engine's DNS and sees the engine's address as its own. An
 *exec* is a program started inside a running container, and `entry.diags.queries` is a socket in a program's own
 namespace.
+
+A container's TCP connections are closed when its engine disconnects it from a network, as by `network disconnect`. Its
+direct connections are also closed when it gets firewall rules, or its link goes down. Under plain runc these
+connections would stop working. Ours bypass the engine's network, so they are closed explicitly.
 """
 
 import errno
@@ -13,29 +17,31 @@ import logging
 import os
 import select
 import socket
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import closing, suppress
 from dataclasses import replace
 from functools import cached_property, partial
 
 from appswitch.features.containers.runtime import network
-from appswitch.features.containers.supervisor import disconnect
 from appswitch.launch import engine_devices
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.network import addresses, netlink, routes, traffic_rules
 from appswitch.linux.network.ethernet import Interface
-from appswitch.model.address import pack, unpack
+from appswitch.model.address import is_loopback, pack, unpack
 from appswitch.model.containers import detours, namespace_changes
 from appswitch.model.containers.container import POD, Attachment, Container
 from appswitch.model.containers.engine_namespace import EngineNamespace, PodFacts
-from appswitch.model.containers.engine_tags import ISOLATED, misplaced_labels
-from appswitch.model.identity import Refusal
+from appswitch.model.containers.engine_tags import ISOLATED, isolation_reason, misplaced_labels
+from appswitch.model.identity import Identity, Refusal, vip_behind
 from appswitch.model.policy.groups import groups
+from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.extension import ProgramControl
+from appswitch.table import redirects
+from appswitch.table.connections.ends import EGRESS, INGRESS, SocketRecord
 from appswitch.table.store import Table
 lazy from appswitch.features.containers.supervisor.name_watch import NameWatch
 lazy from appswitch.features.containers.supervisor.outside_limits import FoundLimits, OutsideLimits
@@ -231,7 +237,7 @@ class NamespaceTracker:
         if not (members := self._members(id_)):
             return
         view = View(self._context.run_dir, started=0, processes=[], restarts=0, workers=0, entries=members)
-        work = partial(disconnect.close_lost_connections, view, set(map(pack, removed)))
+        work = partial(_abort_lost_connections, view, set(map(pack, removed)))
         try:
             self._context.forks.spawn("appswitch-cut", work, [entry.diags.queries for entry in members])
         except OSError as error:
@@ -267,6 +273,34 @@ class NamespaceTracker:
             entry.container = container
             self._programs.save(entry)
         _update_device(entry, before, container, gateway)
+
+
+def _abort_lost_connections(view: View, removed: Collection[bytes]) -> None:
+    """Close the connections lost with the `removed` addresses. `view.entries` are the container's retagged programs."""
+    programs = {entry.number: entry.identity for entry in view.entries}
+    ends = [end for end in cut_sockets.recorded_ends(view) if end.program in programs]
+    with closing(Table(view.run_dir.table, readonly=True)) as table:
+        lost = {end.cookie for end in ends if _is_lost(table, programs[end.program], end, removed)}
+    if count := cut_sockets.abort_all(view.entries, lost):
+        log.info(
+            "%s has left a network, lost its link, or has new firewall rules: %d connections were closed",
+            view.entries[0].identity.label,
+            count,
+        )
+
+
+def _is_lost(table: Table, own: Identity, end: SocketRecord, removed: Collection[bytes]) -> bool:
+    """Return whether the connection used a removed address, or its two sides no longer share a network."""
+    if end.kind in (EGRESS, INGRESS) or is_loopback(end.peer[0]) or end.peer[0] == end.local[0]:
+        return False  # the engine's network carries it, or it stays inside the engine namespace
+    if end.local[0] in removed:
+        return True
+    peer = vip_behind(redirects.server_address(table, own, end.peer[0]))
+    peer_tags = [engine_namespace.tags for engine_namespace in table.engine_namespaces.under(peer)]
+    if not peer_tags and table.names_of(peer) is None:
+        return False  # an address on a network that the engine namespace is still attached to
+    pairs = [(tags, own.tags) if end.server else (own.tags, tags) for tags in peer_tags or [()]]
+    return all(isolation_reason(*pair) is not None for pair in pairs)
 
 
 def _update_device(entry: ProgramEntry, before: Container, now: Container, gateway: str) -> None:
