@@ -11,7 +11,7 @@ import pytest
 from h2.connection import H2Connection
 from h2.events import DataReceived, ResponseReceived
 
-from appswitch.features.docker.buildkit import messages
+from appswitch.features.docker.buildkit import solving
 from appswitch.features.docker.images.bases import BaseImages
 from appswitch.features.docker.images.catalog import ImageCatalog
 from appswitch.features.docker.images.tags import ImageTags
@@ -104,13 +104,13 @@ def test_a_cancelled_call_ends_at_the_engine(engine):
 
 
 def test_a_solve_gets_private_names_and_keeps_its_other_fields(engine):
-    request = messages.parse("SolveRequest", UNKNOWN_FIELD)
+    request = solving.parse_message("SolveRequest", UNKNOWN_FIELD)
     request.exporters.add(type="moby").attributes.add(key="name", value="web")
     request.frontend_attributes.add(key="build-arg:LARGE", value="x" * 500_000)
     with proxy_of(FIX) as channel:
         channel.unary_unary(CONTROL + "Solve")(request.SerializeToString(), timeout=30)
     [received] = engine.received
-    real, tags = messages.parse("SolveRequest", received), ImageTags(FIX)
+    real, tags = solving.parse_message("SolveRequest", received), ImageTags(FIX)
     assert real.exporters[0].attributes[0].value == tags.real("web")
     assert real.source_policy.rules[0].update.identifier == f"docker-image://{tags.real('base:1')}"
     assert UNKNOWN_FIELD in received
@@ -118,7 +118,7 @@ def test_a_solve_gets_private_names_and_keeps_its_other_fields(engine):
 
 @pytest.mark.security
 def test_a_solve_on_the_hosts_network_or_a_malformed_one_is_refused(engine):
-    request = messages.parse("SolveRequest", b"")
+    request = solving.parse_message("SolveRequest", b"")
     request.entitlements.append("network.host")
     with proxy_of(FIX) as channel:
         assert "on the host's network" in failure(channel, CONTROL + "Solve", request.SerializeToString()).details()

@@ -6,7 +6,7 @@ import tarfile
 
 import pytest
 
-from appswitch.features.docker.buildkit import messages, solving
+from appswitch.features.docker.buildkit import solving
 from appswitch.features.docker.endpoints import ApiCall
 from appswitch.features.docker.engine import DockerEngine, EngineReply
 from appswitch.features.docker.images import archives, builds, dockerfile, removal, views
@@ -137,7 +137,7 @@ def test_a_malformed_parameter_of_a_build_is_named(query):
     ],
 )
 def test_a_builder_that_takes_the_shared_image_of_a_private_tag_is_stopped(step):
-    status = messages.parse("StatusResponse", b"")
+    status = solving.parse_message("StatusResponse", b"")
     status.vertexes.add(name=step)
     data = status.SerializeToString()
     assert solving.checked_status(data, BaseImages(FIX, own={"web:2"})) == data

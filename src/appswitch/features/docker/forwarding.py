@@ -15,7 +15,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
-from appswitch.features.docker.datagrams import DatagramPort, FindServer
 from appswitch.features.docker.ports import TCP, Place
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.events.event_loop import EventLoop
@@ -30,6 +29,14 @@ OWN_LOCALHOST = "0.0.0.0"
 #: The number of clients at gateways that are checked at once. Further ones wait.
 _MAX_CHECKS = 4
 
+#: Gets a client's address, and a function to call in the loop with that client's server, or with None to refuse it.
+_FindServer = Callable[[str, Callable[[tuple[str, int] | None], None]], object]
+#: Beyond this number of clients, the one that has sent nothing for longest gets no further replies.
+_MAX_UDP_CLIENTS = 512
+#: The number of datagrams that wait while a client's server is being found. Further ones are dropped.
+_MAX_WAITING_DATAGRAMS = 64
+_MAX_DATAGRAM_SIZE = 65535
+
 
 class PortForwarding:
     """The listeners and connections of one copy. Other threads than that of `loop` call the public methods."""
@@ -40,8 +47,8 @@ class PortForwarding:
         self._has_ipv6 = socket.has_dualstack_ipv6()
         self._targets: Mapping[Place, _Address] = {}
         self._reserved: set[Place] = set()
-        self._published: dict[Place, Acceptor | DatagramPort] = {}
-        self._at_gateways: dict[Place, Acceptor | DatagramPort] = {}
+        self._published: dict[Place, Acceptor | _DatagramPort] = {}
+        self._at_gateways: dict[Place, Acceptor | _DatagramPort] = {}
         self._checks = ThreadPoolExecutor(_MAX_CHECKS)
         self._calls = queue.SimpleQueue[Callable[[], None]]()
         self._wake_up = os.eventfd(0)
@@ -93,7 +100,7 @@ class PortForwarding:
         changed = {place.port for place, _ in self._targets.items() ^ targets.items() if place.protocol != TCP}
         self._targets = targets
         for place, listener in (*self._published.items(), *self._at_gateways.items()):
-            if isinstance(listener, DatagramPort) and place.port in changed:
+            if isinstance(listener, _DatagramPort) and place.port in changed:
                 listener.forget_clients()
         for place in self._published.keys() - targets.keys():
             self._close(self._published.pop(place))
@@ -128,19 +135,19 @@ class PortForwarding:
             raise
         return sock
 
-    def _serve(self, place: Place, fd: int, find_server: FindServer) -> Acceptor | DatagramPort:
+    def _serve(self, place: Place, fd: int, find_server: _FindServer) -> Acceptor | _DatagramPort:
         def on_accept(client_fd: int, peer: Any) -> None:
             find_server(peer[0], partial(self._connect, tcp.socket_of(client_fd)))
 
         if place.protocol != TCP:
-            return DatagramPort(self._loop, socket.socket(fileno=fd), find_server)
+            return _DatagramPort(self._loop, socket.socket(fileno=fd), find_server)
         os.set_blocking(fd, False)
         acceptor = Acceptor(self._loop, fd, on_accept)
         acceptor.start()
         return acceptor
 
-    def _close(self, listener: Acceptor | DatagramPort | None) -> None:
-        if isinstance(listener, DatagramPort):
+    def _close(self, listener: Acceptor | _DatagramPort | None) -> None:
+        if isinstance(listener, _DatagramPort):
             listener.close()
         elif listener is not None:
             listener.stop()
@@ -163,3 +170,69 @@ class PortForwarding:
         else:
             address, port = target
             Dial(self._loop, [address, "::"] if address == OWN_LOCALHOST else [address], port, on_result).try_next()
+
+
+class _DatagramPort:
+    """Forwards the datagrams of one UDP port, and their replies. Owns the bound socket `sock`.
+
+    Each client has its own socket to the server, which tells the replies apart.
+    """
+
+    def __init__(self, loop: EventLoop, sock: socket.socket, find_server: _FindServer) -> None:
+        self._loop = loop
+        self._sock = sock
+        self._find_server = find_server
+        #: By each client's address, that socket or the datagrams that wait for it. The latest sender is last.
+        self._clients: dict[Any, socket.socket | list[bytes]] = {}
+        sock.setblocking(False)
+        loop.on_readable(sock.fileno(), self._on_datagram)
+
+    def forget_clients(self) -> None:
+        """Find each client's server again at its next datagram."""
+        for client in list(self._clients):
+            self._forget(client)
+
+    def close(self) -> None:
+        self.forget_clients()
+        self._loop.forget(self._sock.fileno())
+        self._sock.close()
+
+    def _on_datagram(self) -> None:
+        try:
+            data, client = self._sock.recvfrom(_MAX_DATAGRAM_SIZE)
+        except OSError:
+            return
+        if (way := self._clients.pop(client, None)) is None:
+            if len(self._clients) >= _MAX_UDP_CLIENTS:
+                self._forget(next(iter(self._clients)))
+            self._clients[client] = waiting = [data]
+            self._find_server(client[0], partial(self._connect, client, waiting))
+            return
+        self._clients[client] = way
+        if isinstance(way, socket.socket):
+            with suppress(OSError):
+                way.send(data)
+        elif len(way) < _MAX_WAITING_DATAGRAMS:
+            way.append(data)
+
+    def _connect(self, client: object, waiting: list[bytes], server: tuple[str, int] | None) -> None:
+        if self._clients.get(client) is not waiting:
+            return
+        del self._clients[client]
+        if server is None:
+            return
+        with suppress(OSError):  # the datagrams are lost, as UDP allows
+            self._clients[client] = way = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+            self._loop.on_readable(way.fileno(), partial(self._on_reply, client, way))
+            way.connect(server)
+            for data in waiting:
+                way.send(data)
+
+    def _on_reply(self, client: Any, way: socket.socket) -> None:
+        with suppress(OSError):
+            self._sock.sendto(way.recv(_MAX_DATAGRAM_SIZE), client)
+
+    def _forget(self, client: object) -> None:
+        if isinstance(way := self._clients.pop(client), socket.socket):
+            self._loop.forget(way.fileno())
+            way.close()

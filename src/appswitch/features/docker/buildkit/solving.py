@@ -1,9 +1,15 @@
-"""Rewrites the messages of a separate copy's build, which BuildKit calls a solve. The functions raise DockerError."""
+"""Rewrites the messages of a separate copy's build, which BuildKit calls a solve. The functions raise DockerError.
+
+`_MESSAGES` has the fields that the proxy reads or writes. Protobuf keeps all other fields as they are. The numbers are
+those of api/services/control/control.proto and sourcepolicy/pb/policy.proto in moby/buildkit.
+"""
 
 from collections.abc import Mapping
+from functools import cache
 from typing import Any
 
-from appswitch.features.docker.buildkit import messages
+lazy from google.protobuf import descriptor_pb2, descriptor_pool, message, message_factory
+
 from appswitch.features.docker.images.bases import BaseImages, hidden_advice
 from appswitch.features.docker.images.tags import ImageTags, qualified
 from appswitch.features.docker.settings import DockerError
@@ -17,6 +23,27 @@ _FILE_EXPORTERS = ("docker", "local", "oci", "tar")
 #: The action of a source policy's rule that replaces a source.
 _CONVERT = 2
 _IMAGE_SOURCE = "docker-image://"
+
+#: For each message, the number and the type of each field. A type in a list is repeated. A map is a list of pairs.
+_MESSAGES: dict[str, dict[str, tuple[int, str | list[str]]]] = {
+    "Pair": {"key": (1, "string"), "value": (2, "string")},
+    "SolveRequest": {
+        "exporter": (3, "string"),
+        "exporter_attributes": (4, ["Pair"]),
+        "frontend_attributes": (7, ["Pair"]),
+        "entitlements": (9, ["string"]),
+        "source_policy": (12, "Policy"),
+        "exporters": (13, ["Exporter"]),
+    },
+    "Exporter": {"type": (1, "string"), "attributes": (2, ["Pair"])},
+    "Policy": {"version": (1, "int64"), "rules": (2, ["Rule"])},
+    "Rule": {"action": (1, "int32"), "selector": (2, "Source"), "update": (3, "Source")},
+    "Source": {"identifier": (1, "string")},
+    "SolveResponse": {"results": (1, ["Pair"])},
+    "StatusResponse": {"vertexes": (1, ["Vertex"]), "statuses": (2, ["VertexStatus"])},
+    "Vertex": {"name": (3, "string"), "error": (7, "string")},
+    "VertexStatus": {"id": (1, "string"), "name": (3, "string")},
+}
 
 
 def real_export(exporter: str, attributes: Mapping[str, str], tags: ImageTags) -> dict[str, str]:
@@ -33,7 +60,7 @@ def real_export(exporter: str, attributes: Mapping[str, str], tags: ImageTags) -
 
 def real_request(data: bytes, bases: BaseImages) -> bytes:
     """Rewrite a SolveRequest, so that its results get private tags, and it starts from those."""
-    request, tags = messages.parse("SolveRequest", data), bases.tags
+    request, tags = parse_message("SolveRequest", data), bases.tags
     if "network.host" in request.entitlements:
         raise DockerError(HOST_NETWORK)
     exports = [(each.type, each.attributes) for each in request.exporters]
@@ -53,7 +80,7 @@ def real_request(data: bytes, bases: BaseImages) -> bytes:
 
 def shown_response(data: bytes, tags: ImageTags) -> bytes:
     """Rewrite a SolveResponse."""
-    response = messages.parse("SolveResponse", data)
+    response = parse_message("SolveResponse", data)
     for pair in response.results:
         if pair.key == "image.name":
             names = pair.value.split(",")
@@ -65,7 +92,7 @@ def shown_status(data: bytes, tags: ImageTags) -> bytes:
     """Rewrite a StatusResponse, which reports progress."""
     if tags.prefix.encode() not in data:
         return data
-    status = messages.parse("StatusResponse", data)
+    status = parse_message("StatusResponse", data)
     for vertex in status.vertexes:
         vertex.name, vertex.error = tags.shown(vertex.name), tags.shown(vertex.error)
     for task in status.statuses:
@@ -82,8 +109,32 @@ def checked_status(data: bytes, bases: BaseImages) -> bytes:
 
 def steps_of(data: bytes) -> list[str]:
     """Return the names of the steps in a StatusResponse."""
-    return [vertex.name for vertex in messages.parse("StatusResponse", data).vertexes]
+    return [vertex.name for vertex in parse_message("StatusResponse", data).vertexes]
 
 
 def _as_dict(pairs: Any) -> dict[str, str]:
     return {pair.key: pair.value for pair in pairs}
+
+
+def parse_message(name: str, data: bytes) -> Any:
+    """Return the message of a type in _MESSAGES. Raises DockerError."""
+    try:
+        return message_factory.GetMessageClass(_descriptor_pool().FindMessageTypeByName(name)).FromString(data)
+    except message.DecodeError as error:
+        raise DockerError(f"BuildKit's message {name} is malformed ({error})") from None
+
+
+@cache
+def _descriptor_pool() -> Any:
+    file = descriptor_pb2.FileDescriptorProto(name="buildkit.proto", syntax="proto3")
+    for name, fields in _MESSAGES.items():
+        described = file.message_type.add(name=name)
+        for key, (number, kind) in fields.items():
+            label, single = ("LABEL_REPEATED", kind[0]) if isinstance(kind, list) else ("LABEL_OPTIONAL", kind)
+            if single in _MESSAGES:
+                described.field.add(name=key, number=number, label=label, type="TYPE_MESSAGE", type_name=single)
+            else:
+                described.field.add(name=key, number=number, label=label, type=f"TYPE_{single.upper()}")
+    pool = descriptor_pool.DescriptorPool()
+    pool.Add(file)
+    return pool
