@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from appswitch.features.forward.client_owners import ClientOwners
+from appswitch.features.forward.listeners import ClientOwners
 from appswitch.linux.sockets import sock_diag
 from appswitch.model.address import pack
 from support.modes import MODES, MYSELF, ORDINARY

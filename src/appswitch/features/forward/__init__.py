@@ -15,6 +15,5 @@ row needs no switch.
 
 `target` connects to one target and tracks its health. `linux.sockets.splice` copies between two sockets. `tunnel`
 carries many connections, each a `stream`, over one pair of pipes, and `tunnel_client` keeps such a tunnel up.
-`ssh_config` keeps its ssh apart from the user's other sessions, `logins` limits refused logins, and `waiting_clients`
-holds the clients while the link is down.
+`ssh_config` keeps its ssh apart from the user's other sessions, and `logins` limits refused logins.
 """

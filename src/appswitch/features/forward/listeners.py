@@ -4,13 +4,15 @@ import _socket
 import errno
 import os
 import resource
+import select
 import socket
+import threading
+import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import Any, Protocol
 
-from appswitch.features.forward.client_owners import ClientOwners
 from appswitch.features.forward.job import ForwardError, Job, PortForward
 from appswitch.linux.events.acceptor import RETRY_DELAY, Acceptor
 from appswitch.linux.events.event_loop import EventLoop
@@ -20,6 +22,7 @@ from appswitch.linux.sockets.splice import MAX_PIPES, prepare
 from appswitch.linux.sockets.tcp import reset, socket_of
 from appswitch.linux.sockets.view import view
 from appswitch.model.address import pack
+from appswitch.peer.client_users import LISTING_INTERVAL, ClientUsers, Endpoint
 
 _BACKLOG = 65535  # the kernel lowers it to net.core.somaxconn
 _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL)
@@ -82,6 +85,37 @@ def _cannot_listen(place: str, forward: PortForward, error: OSError) -> ForwardE
     problem = problems.get(error.errno or 0, f"cannot be opened ({error.strerror})")
     other_port = 10000 + (forward.local_port + (forward.local_port >= 10000)) % 10000
     return ForwardError(f"{place} {problem}: choose another port, as in {other_port}:{forward.target}")
+
+
+class ClientOwners:
+    """Checks the users of the clients. While clients are queued, a thread remembers those that are closing.
+
+    It takes a sock_diag socket of the machine's network namespace, and the listeners to watch.
+    """
+
+    def __init__(self, netlink: socket.socket, listeners: Sequence[int]) -> None:
+        self._clients = ClientUsers(netlink)
+        self._lock = threading.Lock()
+        self._queues = select.poll()
+        for fd in listeners:
+            self._queues.register(fd, select.POLLIN)
+        #: It ends when a listener is shut down.
+        self.thread = threading.Thread(target=self._watch, daemon=True)
+        self.thread.start()
+
+    def find(self, fd: int, client: Endpoint, server: Endpoint) -> int | None:
+        """Return the uid of an accepted client, or None if that is unknown. Either way, detach its `fin_filter`."""
+        with self._lock:
+            uid = self._clients.user(fd, client, server)
+            self._clients.release(fd, client, server)
+        return uid
+
+    def _watch(self) -> None:
+        while all(events == select.POLLIN for _, events in self._queues.poll()):
+            time.sleep(LISTING_INTERVAL)
+            if self._queues.poll(0):
+                with self._lock:
+                    self._clients.remember_closing()
 
 
 class ForwarderPorts:
