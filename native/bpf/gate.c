@@ -71,7 +71,7 @@ INLINE bool is_announced(struct arrival *arrival, __u32 sequence)
 }
 
 /* Return the port's gate, and choose the program's listener. Once that has closed, only the worker's backstop is left
- * at the port (features/kernel/worker/backstop.py), and it has a gate if another listener can take its clients.
+ * at the port (features/kernel/worker/inbound.py), and it has a gate if another listener can take its clients.
  */
 INLINE struct gate *find_gate(struct sk_reuseport_md *packet, __u32 port)
 {

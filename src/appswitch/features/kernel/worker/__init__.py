@@ -3,8 +3,8 @@
 Start reading at `programs`, which is the worker extension. It handles the few calls that are still trapped: socket(),
 bind() and listen(). `bound_sockets` reserves their ports, and `tcp_tables` lists the sockets in /proc/net.
 `compiled_maps` delays every program's listen() until the hooks know the new listener. A *gate*, the BPF program on a
-listener, admits only known clients. `backstop` has the worker's socket at the listener's real port, which takes over
-when that closes.
+listener, admits only known clients. The *backstop* in `inbound` is the worker's socket at the listener's real port, and
+takes over when the listener closes.
 
 In the *fallback*, the worker relays what the hooks cannot connect directly: `outbound` completes a hooked client's
 connect, and `inbound` brings clients without hooks to a hooked listener. `direct` spares most of this host's clients

@@ -4,6 +4,11 @@ Such clients, published ports and health checks pass their connection (`near`) t
 The worker takes it there, and connects to the server's TCP listener over loopback (`far`), after registering with its
 *gate*, a BPF filter that admits only known clients. The gateway process then *splices* the two: it copies their data.
 Most clients on this host avoid that (`direct.py`).
+
+The server's TCP listener is a socket of the host, to which other hosts connect directly until they learn of its close.
+So the worker listens at the same port (SO_REUSEPORT) with a *backstop*, which takes the connections that still arrive.
+The gate gives every client to the program while that listens. Afterwards it admits them to the backstop, if another
+listener can take them.
 """
 
 import _socket
@@ -16,16 +21,18 @@ from contextlib import suppress
 from appswitch.control.channel import messages
 from appswitch.features.kernel import layout
 from appswitch.features.kernel.hooks import Hooks
-from appswitch.features.kernel.worker.backstop import Backstop, pass_on
 from appswitch.features.kernel.worker.gate_links import GateLink
 from appswitch.linux import libc
 from appswitch.linux.bpf.maps import BpfMap, map_id
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import tcp
+from appswitch.model.address import pack
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.handoff import ConnectionAddresses
-from appswitch.table.connections.ends import INGRESS
+from appswitch.table.connections.ends import INGRESS, REMOTE
+from appswitch.trap.inbound import real_port, successors
 from appswitch.trap.sockets import Listener
+from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 _PREFIX = "stand-in-"  # the Unix listener stands in for the program's TCP listener
@@ -93,7 +100,7 @@ class KernelListener:
         self.listener = listener
         self.port = port
         self._on_closed = on_closed
-        self._backstop: Backstop | None = None
+        self._backstop: _Backstop | None = None
         self._dialing = 0
         self._closed = False
         self._acceptor = Acceptor(worker.events, unix_listener.fileno(), self._on_accept, worker.handle_fd_shortage)
@@ -101,7 +108,7 @@ class KernelListener:
 
     def add_backstop(self, fd: int) -> None:
         """Take ownership of the worker's own listener at `port`."""
-        self._backstop = Backstop(self._worker, self._hooks, self.listener, fd, self.port)
+        self._backstop = _Backstop(self._worker, self._hooks, self.listener, fd, self.port)
 
     def link(self) -> GateLink:
         return GateLink(map_id(self._hooks.arrivals.fd), map_id(self._hooks.gate_map.fd), self.port, self._gate)
@@ -135,7 +142,7 @@ class KernelListener:
     def _pass_on(self, near: _socket.socket, addresses: ConnectionAddresses) -> None:
         if not self._closed:
             self._on_closed()  # first, so that no other closed listener can pass the connection back
-        pass_on(self._worker, self.listener, near, addresses)
+        _pass_to_successor(self._worker, self.listener, near, addresses)
 
     def _on_accept(self, fd: int, _address: object) -> None:
         if (taken := self._worker.receiver.receive(fd)) is not None:
@@ -186,3 +193,54 @@ class KernelListener:
             stop = worker.wait(far, select.EPOLLOUT, on_done, LAST_TIMEOUT, on_done)
         else:
             finish(arrivals)
+
+
+def _pass_to_successor(worker: Worker, closed: Listener, sock: _socket.socket, addresses: ConnectionAddresses) -> None:
+    """Give a closed listener's connection to another listener of its service, or reset it. Closes `sock`."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, tcp.END_AT_CLOSE)
+    if (full := successors.pass_on(worker, closed, sock, addresses)) is not None:
+        full_queue.put(worker, full, sock.fileno(), addresses)
+        sock.close()
+
+
+class _Backstop:
+    """Accepts at `fd`, the result of `Hooks.open_backstop` for the real port `port`. Owns `fd`."""
+
+    def __init__(self, worker: Worker, hooks: Hooks, listener: Listener, fd: int, port: int) -> None:
+        self._worker = worker
+        self._listener = listener
+        self._port = port
+        self._arrivals = hooks.arrivals
+        self._gates = hooks.gate_map
+        self._acceptor = Acceptor(worker.events, fd, self._on_accept, worker.handle_fd_shortage)
+        self._acceptor.start()
+
+    def retire(self) -> None:
+        """Close it when other hosts no longer need it. Call this once, after its listener has closed."""
+        self._arrivals = self._arrivals.dup()  # the program may exit meanwhile
+        self._gates = self._gates.dup()
+        self._worker.listeners.real_ports.lingering.add(self._listener.row, self._port, self._close)
+
+    def release(self) -> None:
+        """Stop accepting, and leave the socket open for another worker."""
+        self._acceptor.stop()
+        os.close(self._acceptor.fd)
+
+    def _close(self) -> None:
+        self._acceptor.stop()
+        self._gates.delete(layout.backstop_key(self._port))
+        real_port.close(self._acceptor.fd)
+        os.close(self._arrivals.fd)
+        os.close(self._gates.fd)
+
+    def _on_accept(self, fd: int, address: tuple[str, int]) -> None:
+        sock = tcp.socket_of(fd)
+        caller = layout.CALLER.pack(pack(address[0])[-4:], address[1], self._port)
+        if (arrival := self._arrivals.take(caller)) is None:
+            tcp.reset(sock)  # the gate's record of the client was evicted
+            return
+        client, client_port, server, _, path = layout.ARRIVAL.unpack(arrival)
+        addresses = ConnectionAddresses(
+            INGRESS if path == layout.INGRESS else REMOTE, client, client_port, server, self._listener.row.port
+        )
+        _pass_to_successor(self._worker, self._listener, sock, addresses)
