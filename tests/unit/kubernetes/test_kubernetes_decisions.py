@@ -11,7 +11,7 @@ import pytest
 from appswitch.cluster.token import Token
 from appswitch.control import wire
 from appswitch.features.kubernetes import install, joining, pods, services, state
-from appswitch.features.kubernetes.secure_joining import Step
+from appswitch.features.kubernetes.joining import Step
 from appswitch.features.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, AgentState, Update
 from appswitch.linux.isolation import control_groups
 from appswitch.model.identity import check_tags

@@ -5,12 +5,12 @@ import pytest
 from appswitch.cluster.token import Token
 from appswitch.features.containers.engines.settings import default_runtime
 from appswitch.features.kubernetes import probe
-from appswitch.features.kubernetes.obstacles import NodeFacts, obstacle
-from appswitch.features.kubernetes.secure_joining import (
+from appswitch.features.kubernetes.joining import (
     SecureView,
     Step,
     next_secure_step,
 )
+from appswitch.features.kubernetes.obstacles import NodeFacts, obstacle
 from appswitch.features.secure.trust.issued_tokens import id_of
 from appswitch.linux.host import systemd_units
 

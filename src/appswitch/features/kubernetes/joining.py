@@ -1,11 +1,18 @@
-"""Joins the nodes' switches into one cluster. The first agent creates it, and shares its token through a Secret."""
+"""Joins the nodes' switches into one cluster. The first agent creates it, and shares its token through a Secret.
+
+In a secure cluster, a token admits hosts only at the *admin* that has issued it. So the Secret also has the cluster's
+*authority*, with which another node becomes an admin when the issuer is gone.
+
+`next_step` and `next_secure_step` decide what an agent does next, and `Joiner` does it.
+"""
 
 import logging
 import random
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
+from enum import Enum, auto
 from http import HTTPStatus
-from typing import Any
+from typing import Any, NamedTuple
 
 from appswitch.cluster import token as tokens
 from appswitch.cluster.token import Token
@@ -23,11 +30,6 @@ from appswitch.control.requests import (
     ManageTrust,
 )
 from appswitch.features.kubernetes.retry import RetryDelays
-from appswitch.features.kubernetes.secure_joining import (
-    SecureView,
-    Step,
-    next_secure_step,
-)
 from appswitch.features.secure.trust.issued_tokens import id_of
 lazy from appswitch.features.kubernetes.api import Api, ApiServerError
 
@@ -39,6 +41,90 @@ CHECK_INTERVAL = 60.0
 _SETTLE_TIME = 2.0
 #: Seconds for which a secure cluster's token is valid, and after which an absent node is removed from that cluster.
 _TOKEN_TTL, _ABSENCE = 365 * 86400.0, 600
+
+
+class Step(Enum):
+    """What an agent does next, in any kind of cluster."""
+
+    NOTHING = auto()
+    CREATE = auto()  # create a cluster
+    JOIN = auto()  # join with the Secret's token
+    LEAVE = auto()  # leave this switch's cluster, in order to join again
+    PUBLISH = auto()  # write a token into the Secret
+    IMPORT = auto()  # become an admin, with the Secret's authority
+    CONFLICT = auto()  # report that an operator must choose between two clusters
+
+
+class _JoinState(Enum):
+    """How a member of a secure cluster stands to the Secret. Each step leads towards USABLE:
+
+    state          who acts                               step      next state
+    OTHER_CLUSTER  a host that is alone in its cluster    LEAVE     it joins with the Secret's token
+    REMOVED        this host, once there is a token       LEAVE     it joins with that token, and new keys
+    NO_ADMIN       the first live member, by name         IMPORT    NO_ISSUER
+    NO_ISSUER      the first live admin, by name          PUBLISH   USABLE
+    INVALID        this host                              PUBLISH   USABLE
+    """
+
+    OTHER_CLUSTER = auto()  # the token is another cluster's
+    REMOVED = auto()  # this host was removed for its absence
+    NO_ADMIN = auto()  # no admin is alive
+    NO_ISSUER = auto()  # an admin is alive, but the Secret has no token of a live one
+    INVALID = auto()  # this host has issued the token, and does not accept it any more
+    USABLE = auto()  # a live admin has issued the token
+
+
+class SecureView(NamedTuple):
+    """What this member knows of its cluster."""
+
+    label: str
+    name: str
+    alive: Collection[str]  # the names of the live members
+    admins: Mapping[str, str]  # the names of the live admins, by their addresses outside the tunnel
+    is_alone: bool = False  # no other host has a certificate
+    was_absent: bool = False  # this host was removed for its absence
+    valid_tokens: Collection[str] = ()  # the IDs of those that this host has issued
+
+    @property
+    def is_admin(self) -> bool:
+        return self.name in self.admins.values()
+
+    @classmethod
+    def of(cls, cluster: Mapping[str, Any], members: Sequence[Any], trust: Mapping[str, Any]) -> SecureView:
+        """Combine the `cluster` of `status` with the results of `members` and `trust`."""
+        alive = {row["name"]: row["tunnel"] for row in members if row["state"] == "alive" and row["tunnel"]}
+        admins = {tunnel["endpoint"]: name for name, tunnel in alive.items() if tunnel["admin"]}
+        is_alone = all(host["name"] == cluster["name"] for host in trust["hosts"])
+        return cls(cluster["label"], cluster["name"], alive.keys(), admins, is_alone, trust.get("absent", False))
+
+
+def _join_state(shared: Token | None, view: SecureView) -> _JoinState:
+    """Return the state of a member, given the Secret's token."""
+    if shared is not None and shared.label != view.label:
+        return _JoinState.OTHER_CLUSTER
+    if view.was_absent:
+        return _JoinState.REMOVED
+    if shared is not None and shared.pin and (issuer := view.admins.get(shared.addresses[0][0])) is not None:
+        is_invalid = issuer == view.name and id_of(shared.secret) not in view.valid_tokens
+        return _JoinState.INVALID if is_invalid else _JoinState.USABLE
+    return _JoinState.NO_ISSUER if view.admins else _JoinState.NO_ADMIN
+
+
+def next_secure_step(shared: Token | None, has_authority: bool, view: SecureView) -> Step:
+    """Return the action of a member, given the Secret's token and whether the Secret has the authority."""
+    match _join_state(shared, view):
+        case _JoinState.OTHER_CLUSTER:
+            return Step.LEAVE if view.is_alone else Step.CONFLICT
+        case _JoinState.REMOVED if shared is not None and shared.pin:
+            return Step.LEAVE
+        case _JoinState.NO_ADMIN if has_authority and view.name == min(view.alive, default=None):
+            return Step.IMPORT
+        case _JoinState.NO_ISSUER if view.name == min(view.admins.values()):
+            return Step.PUBLISH
+        case _JoinState.INVALID:
+            return Step.PUBLISH
+        case _:
+            return Step.NOTHING
 
 
 def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -> Step:
