@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.features.sandbox.launch import pnpm
+from appswitch.features.sandbox.launch import tools
 from appswitch.model.sandbox.home import XDG_FOLDERS, with_own_commands
 from appswitch.model.sandbox.layout import SandboxLayout
 from support.needs import need
@@ -67,9 +67,9 @@ def test_a_folder_of_another_project_on_path_does_not_show_its_source(laptop):
 
 
 def test_many_packages_of_pnpm_are_added_by_scope(laptop, monkeypatch):
-    monkeypatch.setattr(pnpm, "_MAX_PACKAGES", 1)
+    monkeypatch.setattr(tools, "_MAX_PNPM_PACKAGES", 1)
     install(laptop, INSTALLATIONS["pnpm-11"])
     laptop.folder(laptop.home / "pnpm/store/v11/links/@work")
     layout = SandboxLayout()
-    pnpm.add(layout, f"{laptop.home}/pnpm")
+    tools.add_pnpm(layout, f"{laptop.home}/pnpm")
     assert sorted(Path(path).name for path in layout.entries) == ["@", "@my", "global"]

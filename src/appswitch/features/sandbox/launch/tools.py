@@ -3,12 +3,16 @@
 This module finds the programs, and the files that tools keep in fixed places. `installations` adds what lies beside a
 folder of programs.
 
+A sandbox gets pnpm's global commands, but not the store beside them, which has the packages of all projects. Up to pnpm
+10, the commands are in pnpm's home, and their packages in `global`. Since then, the commands are in `bin`, and `global`
+has links to store/VERSION/links/SCOPE/NAME/VERSION/HASH/node_modules/NAME.
+
 docs/guides/sandbox.md lists what a sandbox gets of each tool.
 """
 
 import os
 
-from appswitch.features.sandbox.launch import paths, pnpm
+from appswitch.features.sandbox.launch import paths
 from appswitch.features.sandbox.launch.installations import Installations
 from appswitch.model.sandbox.layout import SandboxLayout
 
@@ -16,6 +20,9 @@ from appswitch.model.sandbox.layout import SandboxLayout
 _CREDENTIALS = (".env", ".env.*", ".envrc", ".netrc", ".npmrc", ".git/config")
 #: In node_modules, these have a project's own compiled code.
 _BUILD_CACHES = (".cache", ".vite", ".prisma")
+
+#: Each of pnpm's packages takes a mount. If there are more, the folders of their scopes are added instead.
+_MAX_PNPM_PACKAGES = 500
 
 
 class Tools:
@@ -51,8 +58,8 @@ class Tools:
         entries = paths.list_folder(folder)
         if not any(paths.is_program(entry.path) for entry in entries):
             return
-        if pnpm.is_home(folder):
-            pnpm.add(self._layout, folder)
+        if _is_pnpm_home(folder):
+            add_pnpm(self._layout, folder)
             for entry in entries:
                 self.add_program(entry.path)
             return
@@ -78,15 +85,15 @@ class Tools:
             self._offer_without(program.partition("/node_modules/")[0] + "/node_modules", _BUILD_CACHES)
         elif os.path.dirname(folder).endswith("/cursor-agent/versions"):
             self._layout.offer(folder)
-        elif self._installations.parts(folder) or _homebrew_of(folder) or pnpm.is_home(folder.removesuffix("/bin")):
+        elif self._installations.parts(folder) or _homebrew_of(folder) or _is_pnpm_home(folder.removesuffix("/bin")):
             self.add_folder(folder)
         self._layout.offer(program)
 
     def _add_installation(self, folder: str) -> None:
         if homebrew := _homebrew_of(folder):
             self.add_folder(f"{homebrew}/bin")
-        if folder.endswith("/bin") and pnpm.is_home(prefix := os.path.dirname(folder)):
-            pnpm.add(self._layout, prefix)
+        if folder.endswith("/bin") and _is_pnpm_home(prefix := os.path.dirname(folder)):
+            add_pnpm(self._layout, prefix)
         self._installations.add(folder)
 
     def _add_shims(self, folder: str) -> None:
@@ -133,3 +140,47 @@ def _homebrew_of(folder: str) -> str:
     """Return Homebrew's prefix if the folder belongs to one of its packages, or ""."""
     prefix = folder.rpartition("/Cellar/")[0]
     return prefix if prefix and os.path.exists(f"{prefix}/bin/brew") else ""
+
+
+def _is_pnpm_home(folder: str) -> bool:
+    return bool(paths.matching(folder, "global/5", "global/v1*", "store/v3", "store/v1*"))
+
+
+def add_pnpm(layout: SandboxLayout, home: str) -> None:
+    """Add the global packages of pnpm's home, given by its real path, and the versions of pnpm and Node.js there."""
+    for path in paths.matching(home, "global", ".tools", "nodejs", "nodejs_current"):
+        paths.offer_exactly(layout, path)
+    paths.hide_matching(layout, home, "global/*/.npmrc", "nodejs/*/etc/npmrc")
+    packages = _linked_packages(layout, paths.matching(home, "global/v1*/*/node_modules"))
+    if len(packages) > _MAX_PNPM_PACKAGES:
+        packages = {_scope_of(package) for package in packages}
+    for package in packages:
+        layout.offer(package)
+
+
+def _linked_packages(layout: SandboxLayout, module_folders: list[str]) -> set[str]:
+    """Return the store's folders to which these node_modules folders link, directly or through dependencies."""
+    packages: set[str] = set()
+    seen: set[str] = set()
+    while module_folders:
+        for link in paths.matching(module_folders.pop(), "*", "@*/*"):
+            if not os.path.islink(link):
+                continue
+            target = os.path.normpath(os.path.join(os.path.dirname(link), os.readlink(link)))
+            package = target.partition("/node_modules/")[0]
+            if package in seen:
+                continue
+            seen.add(package)
+            if (real := paths.find(layout, package)) and _scope_of(real):
+                packages.add(real)
+                module_folders.append(f"{real}/node_modules")
+    return packages
+
+
+def _scope_of(package: str) -> str:
+    """Return the folder of a package's scope, or "" if the path is not in a store."""
+    names = package.split("/")
+    for position, name in enumerate(names[:-2]):
+        if name.startswith("v") and name[1:].isdecimal() and names[position + 1] == "links":
+            return "/".join(names[: position + 3])
+    return ""
