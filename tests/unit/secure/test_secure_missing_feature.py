@@ -16,8 +16,7 @@ from appswitch.cluster.router.router import Router
 from appswitch.control.channel import codec, messages
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.features.secure.router.extension import CertificateSecurity
-from appswitch.features.secure.router.network import TunnelNetwork
+from appswitch.features.secure.router.extension import CertificateSecurity, TunnelNetwork
 from appswitch.features.secure.supervisor.extension import HostCertificate, SignedPolicies
 from appswitch.switch.features import Features
 from appswitch.switch.policy.store import Store

@@ -1,7 +1,7 @@
 """The router's part of a secure cluster: it gets the host's certificate, follows the members, and runs the tunnel.
 
-Start reading at `extension.py` and `network.py`, which the router calls. An *admin* host has the key of the certificate
-authority. The *ledger* is the set of signed statements that say who is a member, and at which address.
+Start reading at `extension.py`, which the router calls. An *admin* host has the key of the certificate authority. The
+*ledger* is the set of signed statements that say who is a member, and at which address.
 
 When a host starts, `trust.py` loads its certificate (`identity.py`) or requests one (`enrollment.py`), which an admin
 grants (`admission.py`). `member.py` then serves TLS (`tls.py`), syncs the ledger (`exchange.py`) and configures

@@ -1,30 +1,35 @@
-"""Attaches secure clusters to the router. router/extension.py says when each method is called.
+"""Attaches secure clusters to the router. cluster/router/extension.py says when each method is called.
 
 Every router has this, because any cluster may be converted while it runs. A conversion has *stages*: first the
 programs' traffic moves into the tunnel, and then gossip does too, after which trust is *enforced*. Until then, the
-checks are those of a cluster with a shared key.
+checks are those of a cluster with a shared key. `TunnelNetwork` tells the router which addresses to use at each stage.
 """
 
 import json
 import os
 from base64 import b64decode, b64encode
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
+from appswitch.cluster.gossip.member import Member
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.router import membership
-from appswitch.cluster.router.extension import ClusterSecurity, SecurityContext
+from appswitch.cluster.router.extension import ClusterNetwork, ClusterSecurity, SecurityContext
+from appswitch.cluster.router.membership import Address
 from appswitch.control.channel import messages
 from appswitch.control.errors import SwitchError
-from appswitch.features.secure.router.network import TunnelNetwork
+from appswitch.features.secure.router.member import SecureMember
 from appswitch.features.secure.router.reenrollment import Reenrollment
 from appswitch.features.secure.router.reservations import Reservations
 from appswitch.features.secure.router.trust import Trust
 from appswitch.features.secure.supervisor import policy_signatures
 from appswitch.features.secure.trust import signing
+from appswitch.features.secure.trust.ledger import ENCRYPTING
 from appswitch.features.secure.trust.row_signatures import RowSignatures
 from appswitch.features.secure.trust.signing import Untrusted
+from appswitch.model.secure import tunnel
 from appswitch.table.cluster.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 
 
@@ -159,3 +164,46 @@ class CertificateSecurity(ClusterSecurity):
 
 def _signed_payload(host_key: bytes | None, uid: int | None, request: Mapping[str, Any]) -> bytes:
     return json.dumps([host_key and host_key.hex(), uid, request], sort_keys=True).encode()
+
+
+class TunnelNetwork(ClusterNetwork):
+    """Follows the stage of `trust`. A host without a certificate uses the addresses of a cluster with a shared key."""
+
+    def __init__(self, trust: Trust) -> None:
+        self._trust = trust
+        #: Set if trust was enforced when this router started, so that gossip runs inside the tunnel.
+        self.gossiping_member: SecureMember | None = None
+
+    def gossip_address(self) -> str | None:
+        return self.gossiping_member.identity.host.address if self.gossiping_member else None
+
+    def traffic_address(self) -> str | None:
+        member = self._trust.member
+        return member.identity.host.address if member and member.ledger.stage >= ENCRYPTING else None
+
+    def needs_restart(self) -> bool:
+        return self._trust.enforced is not None and self.gossiping_member is None
+
+    def seeds(self, given: list[Address]) -> list[Address]:
+        return self.gossiping_member.seeds() if self.gossiping_member else given
+
+    async def find_members_at(self, seed: Address) -> bool:
+        return self.gossiping_member is None or await self.gossiping_member.find_members_at(seed)
+
+    def outer_addresses(self, members: Iterable[Member]) -> list[Address]:
+        if secure := self._trust.enforced:
+            return secure.outer_addresses([member.name for member in members])
+        if self._trust.member:  # during a conversion to a secure cluster, some already gossip in the tunnel
+            network = self._trust.member.ledger.authority.network
+            members = [member for member in members if not tunnel.is_tunnel_address(member.address, network)]
+        return super().outer_addresses(members)
+
+    def locate(self, absent: list[Member]) -> list[Member]:
+        if (secure := self._trust.enforced) is None:
+            return absent
+        hosts = secure.ledger.members  # only certified hosts count, at their tunnel addresses
+        return [replace(member, address=hosts[member.name].address) for member in absent if member.name in hosts]
+
+    def describe_tunnels(self) -> dict[str, dict[str, Any] | None]:
+        member = self._trust.member
+        return {name: member.describe(name) for name in member.ledger.members} if member else {}
