@@ -11,7 +11,7 @@ the service's instances, and `ingress.py` or `ingress_datagrams.py` passes the c
 **TCP data** is moved by `linux/sockets/splice.py`. The gateway also joins a placeholder to the real socket, if its
 program never asks for the result of a connect(). On a host that is no gateway, the process starts only for that.
 
-**The process restarts** while the supervisor holds its sockets (`stored_sockets.py`). `saved_clients.py` keeps each
+**The process restarts** while the supervisor holds its sockets (`stored_sockets.py`). `ingress_datagrams.py` keeps each
 UDP client's instance for the next process, which reopens the conversations.
 
 Ingress and egress have separate limits (`limits.py`), so that neither starves the other.

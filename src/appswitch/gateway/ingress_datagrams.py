@@ -1,20 +1,24 @@
 """UDP ingress: forwards datagrams between outside clients and the instances (`rows`) of a published service.
 
 The gateway exchanges them with the relay (the UDP forwarding process) on the instance's host; an epoch is the random id
-of one run of a relay, and `row.real` its address. A client's first datagram chooses its instance, and
-`saved_clients.py` keeps that choice for the next gateway process.
+of one run of a relay, and `row.real` its address.
+
+A client's first datagram chooses its instance. That choice is saved as a *pin*, so that the conversation survives a
+restart of the gateway. The client's address is saved too, because the instance may be the only one that still sends.
 """
 
 import socket
+import struct
 import time
 from collections import OrderedDict
+from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from random import Random
 from typing import Any
 
 from appswitch.gateway.context import Context
-from appswitch.gateway.saved_clients import SavedClients, pin_key
 from appswitch.gateway.target import Target
 from appswitch.linux.sockets.sockopt import DNS_PORT
 from appswitch.model.address import pack, unpack
@@ -29,6 +33,8 @@ from appswitch.model.telemetry.flow import to_instance
 from appswitch.peer.header.datagram import ANSWER, DATA, DENIED, NOBODY, Datagram
 from appswitch.relay.other_hosts.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.packets.packets import FourTuple
+from appswitch.relay.recovery.journal import Journal
+from appswitch.relay.recovery.pins import Pins, digest
 from appswitch.relay.socket_queue import count_send_error, watch_socket
 from appswitch.relay.udp.source_ports import NO_PORT, Pool, ReleasedPorts
 from appswitch.table.codec import host_id
@@ -39,6 +45,9 @@ _REFUSAL_TTL = 1.0
 #: The largest first datagram, in bytes, that is saved for a failover.
 _MAX_SAVED_PAYLOAD = 1500
 
+#: The value of a pin: the id of the conversation's instance, and the client's port as the server sees it.
+_PIN = struct.Struct("!16sH")
+
 
 @dataclass(slots=True)
 class _Conversation:
@@ -48,7 +57,7 @@ class _Conversation:
     validated_against: list[Service]  # the list of all instances with which `rows` was last checked
     started_at: float
     first_payload: bytes | None  # saved for a failover, until a reply arrives
-    pin: bytes  # its key in `SavedClients`
+    pin: bytes  # its key in `_SavedClients`
     visible_port: int  # the client's port as the server sees it
     peer: RemotePeer | None = None  # the instance's relay
 
@@ -62,7 +71,7 @@ class IngressDatagrams:
         self._by_client: OrderedDict[tuple[socket.socket, Any], _Conversation] = OrderedDict()
         self._by_reply_key: dict[bytes, _Conversation] = {}
         self._ports = ReleasedPorts(Random())
-        self._saved = SavedClients(context.settings.connections)
+        self._saved = _SavedClients(context.settings.connections)
 
     def serve(self, sock: socket.socket, target: Target) -> None:
         self._saved.on_port_opened(sock, target)
@@ -119,7 +128,7 @@ class IngressDatagrams:
         client = pack(address[0])
         if len(self._by_client) >= context.settings.connections:
             self._evict(next(iter(self._by_client.values())))
-        conversation = _Conversation(sock, address, [], [], time.monotonic(), None, pin_key(sock, address), address[1])
+        conversation = _Conversation(sock, address, [], [], time.monotonic(), None, _pin_key(sock, address), address[1])
         if self._is_spoofed(client):
             context.counters.add("spoofed")
         elif not self._restore_pinned(conversation, client, target):
@@ -245,6 +254,54 @@ class IngressDatagrams:
             self._context.outcomes.admit_outsider(client, rows, self._context.rule_prefix)
         )
         return bool(conversation.rows)
+
+
+def _pin_key(sock: socket.socket, address: Any) -> bytes:
+    """Return the key under which the client at `address` of the published port `sock` is saved."""
+    return digest(repr((sock.getsockname()[:2], address[:2])).encode())
+
+
+class _SavedClients:
+    """The pins and the addresses of the clients, in files that the next gateway process reads."""
+
+    def __init__(self, max_conversations: int) -> None:
+        # Twice the limit, so that the previous gateway process's conversations fit beside this one's.
+        self._pins = Pins("state/gateway-pins", 2 * max_conversations)
+        self._journal = Journal("state/gateway-clients")
+        #: The published ports by their address, until `take_inherited`.
+        self._ports: dict[tuple[str, int], tuple[socket.socket, Target]] | None = {}
+
+    def save(self, key: bytes, sock: socket.socket, address: Any, instance: bytes, visible_port: int) -> None:
+        self._pins.use(key, _PIN.pack(instance, visible_port))
+        with suppress(OSError):  # its published port has been closed
+            self._journal.put(key, (sock.getsockname()[:2], address))
+
+    def forget(self, key: bytes) -> None:
+        self._pins.remove(key)
+        self._journal.remove(key)
+
+    def pinned(self, key: bytes) -> tuple[bytes, int] | None:
+        """Return the instance and the visible port that were saved for a client, if any."""
+        value = self._pins.get(key)
+        return None if value is None else _PIN.unpack(value)
+
+    def on_port_opened(self, sock: socket.socket, target: Target) -> None:
+        if self._ports is not None:
+            self._ports[sock.getsockname()[:2]] = sock, target
+
+    def take_inherited(self) -> Iterator[tuple[socket.socket, Any, Target]]:
+        """Yield the port, address and target of each client of the previous process whose port is open again."""
+        ports = self._ports or {}
+        self._ports = None
+        for key, (published, address, *_) in self._journal.items():
+            self._journal.remove(key)
+            if published in ports:
+                sock, target = ports[published]
+                yield sock, address, target
+
+    def hand_over(self) -> None:
+        """Leave the saved addresses to the next gateway process."""
+        self._journal.close()
 
 
 def _instance_id(row: Service) -> bytes:
