@@ -9,7 +9,7 @@ from appswitch.model.identity import Identity
 from appswitch.model.options import host_ports, no_proxy
 from appswitch.model.options.proxy import Proxies, parse_option
 from appswitch.model.policy import by_name
-from appswitch.model.policy.document.sides import SideChooser
+from appswitch.model.policy.document.suggest import SideChooser
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import granting, host_loopback, proxying
