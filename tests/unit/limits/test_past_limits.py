@@ -16,7 +16,7 @@ from appswitch.model.address import ANY, pack
 from appswitch.model.service import listener_path
 from appswitch.peer.header.datagram import NOBODY
 from appswitch.relay import dont_fragment
-from appswitch.relay.dns import searches
+from appswitch.relay.dns import filtering
 from appswitch.relay.other_hosts import returned_datagrams
 from appswitch.relay.packets import packets
 from appswitch.relay.ping import forwarding
@@ -159,8 +159,8 @@ def test_the_latest_dns_queries_survive_a_restart_and_all_get_their_answers(monk
 
 
 def test_only_the_oldest_search_is_forgotten(monkeypatch):
-    monkeypatch.setattr(searches, "_MAX_SEARCHES", 2)
-    known = searches.EngineSearches()
+    monkeypatch.setattr(filtering, "_MAX_SEARCHES", 2)
+    known = filtering.EngineSearches()
     for name in "abc":
         known.note(1, Mock(engine_domains=["svc"]), f"{name}.svc", 0)
     assert [known.is_running(1, name, 0) for name in "abc"] == [False, True, True]

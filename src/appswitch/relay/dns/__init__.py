@@ -11,7 +11,7 @@ engine may be asked first. `recording.py` records failed lookups, and the names 
 (`table/outside/grants.py`, beside the service table) before it delivers them. When the program then connects,
 `table/outside/outside_names.py` gives `route()` the address's names, and tells a cache when they have changed.
 `model/routing/granting.py` applies an allow list to them. Behind a proxy, `stand_ins.py` answers if no server does.
-`searches.py` keeps the steps of a container's search through its engine's domains out of the denials.
+`filtering.py` keeps the steps of a resolver's search out of the denials.
 
 **Three caches** each save different work. A query meets them in this order:
 

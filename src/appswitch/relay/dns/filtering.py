@@ -1,6 +1,10 @@
 """Keeps DNS queries for names that a program may not reach on this host, and records them among the denials.
 
 A program's allow list decides that. So do its `--egress deny` and the policy, as far as `up --dns-forward` says.
+
+One failed lookup is one denial, although a resolver's search sends several queries. A pod that looks up `example.com`
+first asks for `example.com.NAMESPACE.svc.cluster.local`, and then appends each other search domain. A program may exit
+at any answer, so a container's search is judged at its first step, and the other steps are ignored.
 """
 
 import time
@@ -11,16 +15,17 @@ from appswitch.model import domains
 from appswitch.model.address import pack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers import engine_dns
+from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity
 from appswitch.model.options import dns_forward, proxy_warnings
 from appswitch.model.options.allow_list import NameMatch
 from appswitch.model.policy import by_name
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import EGRESS_DENIED
-from appswitch.relay.dns.searches import SEARCH_TIME, EngineSearches
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
 from appswitch.table.telemetry.outcomes import Outcomes
+from appswitch.util.limits.bounded_dict import BoundedDict
 from appswitch.util.limits.log_limiter import LogLimiter
 
 #: In _INTERVAL seconds, a program gets at most one denial for each name, and _MAX_DENIALS in total.
@@ -28,6 +33,11 @@ _INTERVAL, _MAX_DENIALS = 1.0, 200
 _BY_POLICY = "the policy allows no connection to this name, and the switch has --dns-forward allowed"
 _BY_EGRESS = f"{EGRESS_DENIED.rule}, and the switch has --dns-forward allowed"
 _NO_OUTSIDE = "the policy lets this program reach no outside address"
+
+#: The seconds within which queries count as steps of one search.
+_SEARCH_TIME = 10.0
+#: The number of recent searches. A further query of a forgotten one counts as a new lookup.
+_MAX_SEARCHES = 4096
 
 
 class DnsFilter:
@@ -40,7 +50,7 @@ class DnsFilter:
         self._limiter = LogLimiter(_INTERVAL, _MAX_DENIALS)
         #: The recent listed names that do not exist, and the recent denied names. Resolvers try a name with and without
         #: a search domain in either order, depending on `ndots`.
-        self._missing, self._denied = LogLimiter(SEARCH_TIME, _MAX_DENIALS), LogLimiter(SEARCH_TIME, _MAX_DENIALS)
+        self._missing, self._denied = LogLimiter(_SEARCH_TIME, _MAX_DENIALS), LogLimiter(_SEARCH_TIME, _MAX_DENIALS)
         self._searches = EngineSearches()
         self._exemptions: list[Callable[[RelayProgram, str], bool]] = []
 
@@ -172,3 +182,42 @@ def _list_rule(asker: RelayProgram, name: str) -> str:
     if advice := proxy_warnings.for_name(asker.proxies, name):
         return f"{granting.NOT_LISTED}: {advice}"
     return granting.denial_rule(name) if domains.is_name(name) else granting.NOT_LISTED
+
+
+class EngineSearches:
+    """Recognizes a container's search through its engine's domains."""
+
+    def __init__(self) -> None:
+        #: When each program last began to search for a name.
+        self._began_at = BoundedDict[tuple[int, str], float](_MAX_SEARCHES)
+
+    def note(self, program: int, container: Container, name: str, now: float) -> None:
+        """Note a query that has failed, after which the resolver may try the next search domain."""
+        if (wanted := _wanted_at_first_step(container, name)) is not None:
+            self._began_at[program, wanted] = now
+
+    def is_running(self, program: int, wanted: str, now: float) -> bool:
+        """Return whether the program has just begun to search for a name."""
+        began_at = self._began_at.get((program, wanted))
+        return began_at is not None and now - began_at < _SEARCH_TIME
+
+    def denied_name(
+        self, program: int, container: Container, name: str, now: float, is_allowed: Callable[[str], bool]
+    ) -> str | None:
+        """Return the name to report for a denied query below an engine domain, or None if it is no true denial."""
+        self.note(program, container, name, now)
+        if self.is_running(program, name, now):  # the program has asked for exactly this name
+            return name
+        if (wanted := _wanted_at_first_step(container, name)) is None:
+            is_later_step = any(self.is_running(program, each, now) for each in engine_dns.short_names(container, name))
+            return None if is_later_step else name
+        if any(map(is_allowed, (wanted, *(f"{wanted}.{domain}" for domain in container.search_domains)))):
+            return None
+        # A name with a dot may be an outside one. As an entry, it covers the engine's domains too.
+        return wanted if "." in wanted else name
+
+
+def _wanted_at_first_step(container: Container, name: str) -> str | None:
+    """Return the name that a search is for, if it would begin with this query."""
+    suffixes = [f".{domain}" for domain in container.engine_domains[:1]]
+    return next((name.removesuffix(suffix) for suffix in suffixes if name.endswith(suffix)), None)
