@@ -3,34 +3,45 @@
 Each row has one socket, as its program sees it. Sockets are recorded in the `ends-*` files or, if BPF handles the
 program's calls, in BPF maps. The files may be stale, so sock_diag(7) tells which sockets still exist. A *part* is one
 program of an application, such as `shop/api`. All parts of an application share one virtual IP.
+
+A row's *capture* tells where tcpdump sees the socket's packets. A program sees virtual addresses, but its packets have
+those of the real socket. A local connection is in the network namespace of its client, and any other is in the host's.
 """
 
 import os
+import socket
 from collections import defaultdict
-from collections.abc import Callable, Mapping
-from functools import cache
+from collections.abc import Callable, Iterable, Mapping
+from functools import cache, partial
 from socket import IPPROTO_TCP
 from typing import NamedTuple
 
 from appswitch.linux.isolation import other_namespace
 from appswitch.linux.sockets import sock_diag
-from appswitch.model.address import pack, show
+from appswitch.model.address import pack, show, unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.identity import Identity
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.switch.api import documents
-from appswitch.switch.queries.captures import Capture, captures
-from appswitch.switch.queries.view import View
+from appswitch.switch.queries.view import View, for_each_diag_socket
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table import redirects
 from appswitch.table.connections.ends import EGRESS, INGRESS, KINDS, UNIX, SocketRecord, read_ends
 from appswitch.table.store import Table
+
+
+class _Capture(NamedTuple):
+    """`pid` is a process in the socket's network namespace, or None for the host's. `filter` is a pcap-filter(7)."""
+
+    pid: int | None
+    filter: str
 
 
 class RealSockets(NamedTuple):
     """What the kernel tells about the real TCP sockets, by their cookies: the other host, and where the packets are."""
 
     hosts: Mapping[int, str] = {}
-    captures: Mapping[int, Capture] = {}
+    captures: Mapping[int, _Capture] = {}
 
 
 def connections(view: View, table: Table | None = None) -> list[documents.ConnectionBase]:
@@ -42,7 +53,7 @@ def connections(view: View, table: Table | None = None) -> list[documents.Connec
         return []
     labels = {entry.number: entry.identity.label for entry in view.entries}
     involved = involved_programs(ends, {entry.number: entry.identity for entry in view.entries})
-    captured = captures(view, [entry for entry in view.entries if entry.container or entry.number in involved])
+    captured = _find_captures(view, [entry for entry in view.entries if entry.container or entry.number in involved])
     real = RealSockets() if table is None else RealSockets(_peer_hosts(table), captured)
     rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind, captured), real)
     rows += [_row(end, labels[end.program], way, real) for end, way, _ in kernel_ends if end.program in labels]
@@ -94,6 +105,21 @@ def _row(end: SocketRecord, label: str, transport: str, real: RealSockets) -> do
     }
 
 
+def _find_captures(view: View, entries: Iterable[ProgramEntry]) -> dict[int, _Capture]:
+    """Return the capture of each connected TCP socket of the host and of these programs, by the socket's cookie."""
+    found: dict[int, _Capture] = {}
+
+    def add(pid: int | None, netlink: socket.socket) -> None:
+        for cookie, (port, (peer, peer_port)) in sock_diag.tcp_ports_and_peers(netlink).items():
+            found[cookie] = _Capture(pid, f"host {unpack(peer)} and port {peer_port} and port {port}")
+
+    for entry in entries:
+        for_each_diag_socket(view, [entry], partial(add, entry.pid))
+    with sock_diag.open_socket() as netlink:
+        add(None, netlink)  # last, because the programs of the kernel generator are in this namespace too
+    return found
+
+
 def _peer_hosts(table: Table) -> dict[int, str]:
     """Return the other host that each TCP socket of this host's network is connected to, by the socket's cookie."""
     names = {
@@ -106,7 +132,7 @@ def _peer_hosts(table: Table) -> dict[int, str]:
     return {cookie: names[address] for cookie, (address, _) in peers.items() if address in names}
 
 
-def _live_cookies(view: View, kind: int, captured: Mapping[int, Capture]) -> set[int]:
+def _live_cookies(view: View, kind: int, captured: Mapping[int, _Capture]) -> set[int]:
     """Return the cookies (SO_COOKIE) of the existing sockets that may belong to an end of this kind."""
     if kind == UNIX:
         with sock_diag.open_socket() as netlink:

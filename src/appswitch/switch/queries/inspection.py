@@ -1,19 +1,26 @@
 """Builds the answer to `appswitch inspect`: `select` finds the target, and `compose` combines its listings' rows."""
 
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+
+from appswitch.linux.process import procfs, program_processes
+from appswitch.linux.process.program_processes import ProcessInfo
 from appswitch.model.address import pack, unpack
 from appswitch.model.apps import app_tags
 from appswitch.model.containers import detours
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.options import allow_list
 from appswitch.model.sandbox import layout
+from appswitch.model.serving import signal_handlers
 from appswitch.switch import short_names
 from appswitch.switch.api import documents
-from appswitch.switch.queries import traced_processes
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
 from appswitch.switch.queries.rows import InspectedProgramRow, InspectionRow, ProgramRow, TracedProcessRow
 from appswitch.switch.queries.view import Row, format_endpoint
-from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.registry import SIGNAL_TRACER, ProgramEntry
 from appswitch.table.store import Table
+from appswitch.trap.options import PTRACE
+from appswitch.trap.tracer import PROCESS_NAME
 
 #: Only the most recent denials are shown.
 _MAX_DENIALS = 20
@@ -84,7 +91,7 @@ def compose(
         "tags": sorted({tag for row in rows for tag in row["tags"]}),
         "engine_tags": sorted({tag for row in rows for tag in row["engine_tags"]}),
         "programs": [
-            _inspected(table, *each) for each in zip(programs, entries, traced_processes.of(entries), strict=True)
+            _inspected(table, *each) for each in zip(programs, entries, _traced_processes(entries), strict=True)
         ],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],
@@ -133,3 +140,41 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "forward": options.forward,
         "link": [f"{alias}={name}" for alias, name in options.link.items()],
     }
+
+
+def _traced_processes(entries: Sequence[ProgramEntry]) -> list[list[TracedProcessRow]]:
+    """Return the traced processes of each program, by rising pid. This reads /proc, and does not ask the tracers."""
+    have_tracers = [entry.options.generator == PTRACE or SIGNAL_TRACER in entry.fds for entry in entries]
+    processes = sorted(program_processes.scan()) if any(have_tracers) else []
+    return [
+        list(_traced_rows(entry, processes)) if has else [] for entry, has in zip(entries, have_tracers, strict=True)
+    ]
+
+
+def _traced_rows(entry: ProgramEntry, processes: list[ProcessInfo]) -> Iterator[TracedProcessRow]:
+    with suppress(OSError):  # the program's namespace is gone
+        processes = program_processes.select(processes, [entry.namespace])
+    for process in processes:
+        tracers = {procfs.tracer_of(tid) for tid in procfs.threads(process.pid)} - {0}
+        if any(procfs.command(tracer)[:1] == [f"{PROCESS_NAME} {entry.pid}"] for tracer in tracers):
+            with suppress(OSError):  # it has exited
+                yield {
+                    "pid": process.pid,
+                    "name": procfs.process_name(process.pid),
+                    "reason": _reason_for_tracing(entry, process),
+                }
+
+
+def _reason_for_tracing(entry: ProgramEntry, process: ProcessInfo) -> str:
+    """Return why a process is traced. Raises OSError if it has exited."""
+    if entry.options.generator == PTRACE:
+        return "the program uses the ptrace generator"
+    if entry.options.traps_epoll:
+        return "the program has --trap-epoll"
+    if entry.options.restarts_all_calls:
+        return "the program has --restart-calls always"
+    if entry.interrupted_call is not None:
+        return f"a signal interrupted {entry.interrupted_call} in the program"
+    filters = max(program_processes.status_numbers(process.thread, b"Seccomp_filters:"), default=0)
+    handled = procfs.dispositions(process.thread).handled
+    return signal_handlers.reason_for_tracing(handled, has_own_filter=filters > entry.seccomp_filters)
