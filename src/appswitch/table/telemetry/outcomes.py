@@ -1,24 +1,30 @@
 """Records the outcome of a connection: its flow (for `appswitch flows`), its counter, and any denial or audit entry.
 
+A denial is also sent to its program's reporter, if that has `run --egress-report` (`launch.denial_reporter`).
+
 A `Party` is a client as the policy sees it, a `row` is an instance of a service, and `to` is the address dialed.
 """
 
 import logging
+import os
+import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 
+from appswitch.linux.sockets.view import view
 from appswitch.model.address import unpack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
+from appswitch.model.routing import granting
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.granting import entry_for
 from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, GoOutside, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.model.telemetry.flow import ONLY_IPV4, REFUSED, Flow, to_instance
 from appswitch.table.store import Table
-from appswitch.table.telemetry.denial_reports import DenialReports
 from appswitch.table.telemetry.flows import Recorder
 from appswitch.table.telemetry.port_hints import with_other_family, with_other_ports
 
@@ -33,7 +39,7 @@ class Outcomes(Recorder):
     def __init__(self, table: Table, count: Callable[[str], object]) -> None:
         super().__init__(table.directory)
         self._table, self._count = table, count
-        self.reports = DenialReports()
+        self.reports = _DenialReports()
 
     def denied(
         self,
@@ -130,6 +136,35 @@ class Outcomes(Recorder):
             _store_denial(self._table, client, 0, *denial)
         else:
             self.denied(client, *denial, to_instance(client.label, row))
+
+
+class _DenialReports:
+    """One process's sockets to the reporters. A report is dropped if its reporter is slow or has exited."""
+
+    def __init__(self) -> None:
+        self._fds: dict[int, int] = {}
+
+    def open(self, program: int, fd: int | None) -> None:
+        """Take ownership of a program's socket, if it has one."""
+        self.close(program)
+        if fd is not None:
+            self._fds[program] = fd
+
+    def close(self, program: int) -> None:
+        if (fd := self._fds.pop(program, None)) is not None:
+            os.close(fd)
+
+    def send(self, program: int, client: Party | Identity, destination: str, rule: str) -> None:
+        """Report a denial."""
+        if (fd := self._fds.get(program)) is None:
+            return
+        if (entry := granting.advised_entry(rule)) is None:
+            text = f"denied {destination}: {rule}"
+        else:
+            reference = client.label if client.name else str(program)
+            text = f"denied {entry}: to allow it, run `{granting.allow_command(reference, entry)}`"
+        with suppress(OSError):
+            view(fd).send(text.encode(errors="backslashreplace"), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 
 @lru_cache(maxsize=1024)
