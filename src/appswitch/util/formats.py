@@ -70,7 +70,7 @@ The state of a running switch, which outlives its processes. `STATE` is the vers
     their socket options     table/connections/option_sets.py
     records of calls         trap/generators/call_records.py
     a worker's open calls    trap/recovery/pending_installs.py
-    suspended connects       trap/recovery/call_state.py, features/kernel/worker/programs.py
+    suspended connects       trap/recovery/restart.py, features/kernel/worker/programs.py
     round-robin positions    trap/decisions.py
     touched socket options   trap/recovery/touched_log.py
     the relay's pins         relay/recovery/pins.py

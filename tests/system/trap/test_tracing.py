@@ -10,7 +10,7 @@ from appswitch.linux.sockets import sockaddr
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import pack
 from appswitch.trap.tracing import formatting
-from appswitch.trap.tracing.sink import Sink
+from appswitch.trap.tracing.generator import Sink
 
 WEB = sockaddr.encode(socket.AF_INET, pack("100.64.1.2"), 80)
 SIX = sockaddr.encode(socket.AF_INET6, pack("2001:db8::1"), 443)

@@ -4,8 +4,8 @@ import socket
 from types import SimpleNamespace
 
 from appswitch.linux.events.timers import Timers
-from appswitch.trap.transports import pending_tunnels
-from appswitch.trap.transports.pending_tunnels import AbandonedTunnel, PendingTunnels
+from appswitch.trap.transports import proxy
+from appswitch.trap.transports.proxy import AbandonedTunnel, PendingTunnels
 
 
 def connect_with(options, address=b"second"):
@@ -13,7 +13,7 @@ def connect_with(options, address=b"second"):
 
 
 def test_only_a_tunnel_that_is_taken_stays_open(monkeypatch):
-    monkeypatch.setattr(pending_tunnels, "MAX_ABANDONED", 2)
+    monkeypatch.setattr(proxy, "MAX_ABANDONED", 2)
     timers = Timers(lambda: 0.0)
     tunnels = PendingTunnels(timers)
     with socket.socket() as evicted, socket.socket() as taken, socket.socket() as expired:
@@ -24,6 +24,6 @@ def test_only_a_tunnel_that_is_taken_stays_open(monkeypatch):
         assert tunnels.take("target", connect_with({}, b"first")) is None
         assert tunnels.take("target", connect_with({(socket.SOL_SOCKET, socket.SO_KEEPALIVE): b"\1"})) is None
         assert tunnels.take("target", connect_with({})).sock is taken
-        timers.run_timers(pending_tunnels.LIFETIME)
+        timers.run_timers(proxy.ABANDONED_LIFETIME)
         assert expired.fileno() == -1
         assert taken.fileno() >= 0

@@ -3,8 +3,11 @@
 A *placeholder* is a socket that stays in SYN_SENT while the worker connects another.
 """
 
+import json
 import os
+import time
 from collections.abc import Sequence
+from contextlib import suppress
 from itertools import chain
 
 from appswitch.table.connections.ends import TCP
@@ -17,7 +20,6 @@ from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.inspection import accepted_sockets
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.recovery import handover, inheritance, open_calls, pending_connects
-from appswitch.trap.recovery.call_state import CallState
 from appswitch.trap.recovery.touched_log import TouchedLog
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
@@ -39,7 +41,7 @@ class Recovery:
         self._arrivals = arrivals
         self._published = published
         self._extensions = extensions
-        self._call_state = CallState(worker)
+        self._call_state = _CallState(worker)
         self._touched = TouchedLog(worker.settings.touched, worker.programs, worker.table.program)
         #: The descriptors that the supervisor held for the previous worker, by program and key.
         self._stored: dict[int, dict[str, list[int]]] = {}
@@ -161,3 +163,41 @@ class Recovery:
             if not program.waits_killably:
                 open_calls.restart(worker.events, threads)
             self._supervisor.forget(inheritance.key_of(program.number))
+
+
+class _CallState:
+    """Passes to the next worker what decides the results of later calls, and is too costly to store at every change.
+
+    It has the deadlines of blocked calls and suspended connects, and the sockets whose repeated connect() must fail. A
+    worker writes the file when it exits in order, and its successor reads it once. Sockets are identified by SO_COOKIE.
+    """
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self._path = f"{worker.settings.run_dir}/state/calls-{worker.settings.index}"
+        self._refused: dict[str, list[int]] = {}
+        with suppress(OSError, ValueError), open(self._path, encoding="ascii") as file:
+            os.unlink(self._path)
+            state = json.load(file)
+            self._refused = state["refused"]
+            worker.pending.inherited_deadlines = {(tid, cookie): at for tid, cookie, at in state["deadlines"]}
+            for end in filter(None, map(worker.ends.get, state["reported"])):
+                end.in_progress = False
+            worker.has_inherited_suspensions = "holds" in state
+            for cookie, fault_id, until in state.get("holds", ()):
+                if until > time.monotonic():
+                    worker.fault_suspensions[cookie] = fault_id, until
+
+    def restore(self, program: TrappedProgram) -> None:
+        program.refused.update(dict.fromkeys(self._refused.pop(str(program.number), ())))
+
+    def save(self) -> None:
+        worker = self._worker
+        state = {
+            "deadlines": worker.pending.deadlines(),
+            "holds": [(cookie, *suspension) for cookie, suspension in worker.fault_suspensions.items()],
+            "refused": {number: list(each.refused) for number, each in worker.programs.items() if each.refused},
+            "reported": [end.cookie for end in worker.ends if not (end.server or end.in_progress)],
+        }
+        with suppress(OSError), open(self._path, "w", encoding="ascii") as file:  # the disk may be full
+            file.write(json.dumps(state))

@@ -2,9 +2,9 @@
 
 A program's filter has WAIT_KILLABLE_RECV, so only an answer ends a call that a worker has received. That keeps the
 switch from writing to memory which the program has reused, but the kernel no longer interrupts a parked call. So the
-worker looks at the waiting threads, and answers with the code that the kernel would have used, such as ERESTARTSYS.
-The call then counts as gone, like any that a signal has interrupted. Such a code is safe only if something is pending
-for the thread, because the kernel would otherwise return it to the program.
+worker looks at the waiting threads, and answers with the code that the kernel would have used, such as ERESTARTSYS. The
+call then counts as gone, like any that a signal has interrupted. Such a code is safe only if something is pending for
+the thread, because the kernel would otherwise return it to the program.
 
 For example, a thread waits in accept(), in the state S. Ctrl-C wakes it, and it goes back to sleep in the state D. That
 has advanced its process's processor time, so the next look reads the states of that process's waiting threads, and
@@ -13,6 +13,10 @@ waiting threads, a look examines only the main one. A *sweep* examines the other
 
 A thread also changes to D when it is *woken* to install a descriptor, as before a blocking connect() to the outside.
 Its state then shows nothing, so each look examines it, and the worker first makes something pending itself.
+
+Parked calls would also keep the machine from suspending. The kernel must freeze every thread first, and cannot freeze
+one whose call a worker has received. So before a sleep, the worker stops receiving, and makes each parked thread repeat
+its call. The new calls wait in the kernel, where they can be frozen, until the machine wakes.
 """
 
 import os
@@ -24,17 +28,17 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch.linux.arch import NR
-from appswitch.linux.events.timers import Timer
+from appswitch.linux.events.timers import Callback, Timer
+from appswitch.linux.host.sleep_delay import SleepDelay
 from appswitch.linux.isolation import control_groups
 from appswitch.linux.process import sleepers, waiting_threads
 from appswitch.linux.process.waiting_threads import UNINTERRUPTIBLE, Pending
 from appswitch.linux.syscalls import ptrace
 from appswitch.linux.syscalls.seccomp import ERESTARTNOINTR, ERESTARTSYS
 from appswitch.trap.answering.waiting_calls import PendingCalls, WaitingCall
-from appswitch.trap.events import NOBODY
+from appswitch.trap.events import NOBODY, Events
 from appswitch.trap.program import Failure, as_int
 from appswitch.trap.signals import seized_threads
-from appswitch.trap.signals.machine_sleep import MachineSleep
 
 #: Seconds between two looks.
 _INTERVAL = 0.015
@@ -45,6 +49,11 @@ _SHARE, _BURST = 0.05, 0.05
 #: Seconds of looking after which the worker serves other events.
 _SLICE = 0.0005
 _NATIVELY_WAITING = (NR.connect, NR.accept, NR.accept4)
+
+#: Seconds of running time after which the worker goes on, although logind has not reported the end of the sleep.
+_MAX_PAUSE = 60.0
+#: Seconds between two attempts to reach logind.
+_RETRY_AFTER = 10.0
 
 
 @dataclass(slots=True, eq=False)
@@ -73,7 +82,7 @@ class ParkedCallWatch:
     def __init__(self, pending: PendingCalls, set_receiving: Callable[[bool], None]) -> None:
         self._pending = pending
         self._events = events = pending.events
-        self._sleep = MachineSleep(events, set_receiving, self._restart_all)
+        self._sleep = _MachineSleep(events, set_receiving, self._restart_all)
         self._timer = Timer(events, events.owned_by(NOBODY, self._look))
         self._processes: dict[int, _Process] = {}
         #: The calls that the current look has yet to examine, and those of the current sweep.
@@ -188,6 +197,38 @@ class ParkedCallWatch:
                 return False
         release()
         return True
+
+
+class _MachineSleep:
+    """`set_receiving` starts and stops the receiving of calls, and `restart_parked` releases the parked ones."""
+
+    def __init__(self, events: Events, set_receiving: Callable[[bool], None], restart_parked: Callback) -> None:
+        self._events, self._set_receiving, self._restart_parked = events, set_receiving, restart_parked
+        self._delay = SleepDelay(events.on_readable, self._prepare, self._go_on)
+        self._limit = Timer(events, self._go_on)
+        self._next_attempt = 0.0
+
+    def watch(self) -> None:
+        """Begin to watch for sleeps. Call this whenever calls are parked, because only those need it."""
+        if (now := self._events.now()) >= self._next_attempt:
+            self._next_attempt = now + _RETRY_AFTER
+            self._events.owned_by(NOBODY, self._delay.connect)()
+
+    def _prepare(self) -> None:
+        self._set_receiving(False)
+        self._limit.start(_MAX_PAUSE)
+        self._events.call_later(0, self._allow)  # after the calls that the loop has already noticed
+
+    def _allow(self) -> None:
+        if self._limit.pending:
+            try:
+                self._restart_parked()
+            finally:
+                self._delay.allow()
+
+    def _go_on(self) -> None:
+        self._limit.cancel()
+        self._set_receiving(True)
 
 
 def _is_certain(pending: Pending) -> bool:

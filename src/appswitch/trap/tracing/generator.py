@@ -6,6 +6,7 @@ A result of `?` means that the switch does not know the result, either because i
 
 import datetime
 import errno
+import socket
 import time
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ from dataclasses import dataclass
 from appswitch.linux.arch import NR
 from appswitch.linux.process import procmem
 from appswitch.linux.sockets import sockaddr
-from appswitch.linux.sockets.sockopt import DNS_PORT
+from appswitch.linux.sockets.sockopt import DNS_PORT, SO_SNDBUFFORCE
 from appswitch.linux.sockets.view import view
 from appswitch.linux.syscalls.seccomp import Call
 from appswitch.model.address import is_loopback, show
@@ -26,7 +27,6 @@ from appswitch.trap.calls import dns_connects
 from appswitch.trap.inspection.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
-from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.worker import Worker
 
 #: Seconds between checks for interrupted calls, which the kernel does not report.
@@ -46,6 +46,11 @@ _UNDECIDED = {
     errno.ENETUNREACH,
     errno.ENOTSOCK,
 }
+
+#: Bytes of buffer, for some thousand lines. Further lines are dropped and counted.
+_SINK_BUFFER_SIZE = 2 << 20
+#: O_NONBLOCK is neither set nor relied on, because the socket's user may change it.
+_NONBLOCKING = socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
 
 
 @dataclass(slots=True)
@@ -241,3 +246,29 @@ def _read_argument(call: Call) -> bytes:
         return procmem.read(call.tid, address, length) if length > 0 else b""
     except OSError:
         return b""
+
+
+class Sink:
+    """Sends the lines to the process that writes them. If that is slow or gone, lines are dropped instead.
+
+    Owns `fd`, the SOCK_SEQPACKET socket that leads to the writer (`launch/trace_writer.py`).
+    """
+
+    def __init__(self, fd: int) -> None:
+        self.lost = 0
+        self._sock = socket.socket(fileno=fd)
+        for option in (socket.SO_SNDBUF, SO_SNDBUFFORCE):
+            with suppress(PermissionError):  # only root may exceed net.core.wmem_max
+                self._sock.setsockopt(socket.SOL_SOCKET, option, _SINK_BUFFER_SIZE)
+
+    def write(self, line: str) -> None:
+        notice = f"... {self.lost} lines lost\n" if self.lost else ""
+        try:
+            self._sock.send(f"{notice}{line}\n".encode(errors="backslashreplace"), _NONBLOCKING)
+        except OSError:  # the buffer is full, or the writer has gone
+            self.lost += 1
+        else:
+            self.lost = 0
+
+    def close(self) -> None:
+        self._sock.close()

@@ -3,6 +3,10 @@
     resolve the proxy ──> connect to each of its addresses ──> send CONNECT ──> read the response's head
 
 All of that runs in the `background`, because the socket is writable long before the tunnel is open.
+
+A tunnel that the proxy is still opening passes to the program's next connect for the same name and port. Node.js gives
+each address of a name 250 ms, then closes its socket and tries the next. All lead to the same CONNECT. A connect to an
+address that has had the tunnel before is a retry, and gets a new one, because the old may be stuck.
 """
 
 import _socket
@@ -11,9 +15,11 @@ import os
 import select
 import socket
 from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import cache
+from itertools import islice
 
-from appswitch.linux.events.timers import Timer
+from appswitch.linux.events.timers import Timer, Timers
 from appswitch.linux.sockets import tcp
 from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like, unpack
 from appswitch.model.options import proxy_warnings
@@ -24,11 +30,12 @@ from appswitch.model.telemetry.flow import FAILED, REFUSED, Flow
 from appswitch.peer.dialer import CONNECT_TIMEOUT
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.peer.header import http_connect
+from appswitch.peer.header.http_connect import ResponseReader
 from appswitch.table.connections.ends import EGRESS
 from appswitch.trap.addresses.host_resolver import HostResolver
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports import detached_egress
 from appswitch.trap.transports.detached import DetachedConnect
-from appswitch.trap.transports.pending_tunnels import AbandonedTunnel, PendingTunnels, Target
 from appswitch.trap.worker import Worker
 
 #: Seconds to wait for a connection to the proxy's last address.
@@ -43,6 +50,16 @@ _REFUSALS = {
     504: (errno.ETIMEDOUT, "the destination does not answer"),
 }
 _OTHER_REFUSAL = errno.ECONNREFUSED, "it opens no tunnel"
+
+#: Seconds for which an abandoned tunnel waits for the next connect.
+ABANDONED_LIFETIME = 1.0
+#: The abandoned tunnels that a worker keeps. Beyond this, the oldest is reset, and its next connect opens another.
+MAX_ABANDONED = 256
+#: A new connect checks this many of the oldest connects and of the newest for whether the program has closed them.
+_CHECKED_CONNECTS = 4
+
+#: A program, its proxy's address, and the name and port in the request.
+_Target = tuple[TrappedProgram, bytes, str, int]
 
 
 @cache
@@ -86,7 +103,7 @@ class ProxyConnect:
         connect.veto = self._check_again
 
     @property
-    def _target(self) -> Target:
+    def _target(self) -> _Target:
         return self._program, self._address, self._decision.host, self._connect.end.peer[1]
 
     def start(self) -> None:
@@ -277,3 +294,58 @@ class ProxyConnect:
     def _close(self) -> None:
         if (sock := self._detach()) is not None:
             tcp.reset(sock)  # so that the proxy stops connecting
+
+
+@dataclass(eq=False, slots=True)
+class AbandonedTunnel:
+    """A connection to the proxy on which none of the program's data has been sent."""
+
+    target: _Target
+    connect: DetachedConnect
+    sock: _socket.socket
+    response: ResponseReader | None  # None until the request is sent
+    destinations: set[bytes]  # the addresses for which the program has had it
+
+    def suits(self, connect: DetachedConnect) -> bool:
+        return connect.end.peer[0] not in self.destinations and connect.end.options == self.connect.end.options
+
+
+class PendingTunnels:
+    """A worker's connects that wait for a proxy, and the tunnels that such connects have abandoned."""
+
+    def __init__(self, timers: Timers) -> None:
+        self._timers = timers
+        self._waiting: dict[_Target, dict[DetachedConnect, None]] = {}
+        #: The timer of each.
+        self._abandoned: dict[AbandonedTunnel, int] = {}
+
+    def add(self, target: _Target, connect: DetachedConnect) -> None:
+        self._waiting.setdefault(target, {})[connect] = None
+
+    def discard(self, target: _Target, connect: DetachedConnect) -> None:
+        connects = self._waiting.get(target, {})
+        connects.pop(connect, None)
+        if not connects:
+            self._waiting.pop(target, None)
+
+    def keep(self, tunnel: AbandonedTunnel) -> None:
+        """Take ownership of a tunnel, and reset it unless a connect takes it soon."""
+        if len(self._abandoned) >= MAX_ABANDONED:
+            self._reset(next(iter(self._abandoned)))
+        self._abandoned[tunnel] = self._timers.call_later(ABANDONED_LIFETIME, lambda: self._reset(tunnel))
+
+    def take(self, target: _Target, connect: DetachedConnect) -> AbandonedTunnel | None:
+        """Return a tunnel with which a new connect can continue, or None."""
+        waiting = self._waiting.get(target, {})
+        for earlier in {*islice(waiting, _CHECKED_CONNECTS), *islice(reversed(waiting), _CHECKED_CONNECTS)}:
+            if earlier.end.peer != connect.end.peer:
+                earlier.is_still_wanted()  # close() is not trapped, so this is what leads to `keep`
+        for tunnel in self._abandoned:
+            if tunnel.target == target and tunnel.suits(connect):
+                self._timers.cancel(self._abandoned.pop(tunnel))
+                return tunnel
+        return None
+
+    def _reset(self, tunnel: AbandonedTunnel) -> None:
+        self._timers.cancel(self._abandoned.pop(tunnel))
+        tcp.reset(tunnel.sock)  # so that the proxy stops connecting
