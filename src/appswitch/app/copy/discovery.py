@@ -114,9 +114,11 @@ class UserCopies:
         self.run_dir_option = run_dir
         self.is_switch_named = paths.explicit_run_dir(run_dir, os.environ) is not None
         self._origin_for = cache(origin_for)
+        self._runs_in = cache(self._read_runs)
 
     def refresh(self) -> None:
         self._origin_for.cache_clear()
+        self._runs_in.cache_clear()
         for name in ("run_dirs", "homes", "registry", "confinements", "runs", "_runners"):
             vars(self).pop(name, None)
 
@@ -155,9 +157,8 @@ class UserCopies:
         found: dict[Path, Run] = {}
         for home in _homes(os.environ, run_dirs, self._runners):
             for run_dir in run_dirs:
-                for directory, status in state.runs(run_dir, home):
-                    record = self.registry.of_run(directory.path, status.file)
-                    found.setdefault(directory.path, Run(directory, status, record))
+                for run in self._runs_in(run_dir, home):
+                    found.setdefault(run.state.path, run)
         return list(found.values())
 
     def live_runs(self) -> list[Run]:
@@ -202,9 +203,13 @@ class UserCopies:
     def describe(self, run: Run, file: Path, name: str | None = None) -> Existing:
         """Return what the files tell of a run, for a command on `file`. Neither its runner nor its switch is asked."""
         existing = self._outline(run, file, name)
-        if run.name != name and not reconcile.runs_file(existing, str(file), self._origin_for(file)):
+        if not self.may_be_meant(existing, file, name):
             return existing  # the folder of an unrelated copy is not touched, because its file system may hang
         return existing._replace(is_folder_gone=run.is_folder_gone())
+
+    def may_be_meant(self, existing: Existing, file: Path, name: str | None) -> bool:
+        """Return whether a copy has the name or the file that a command means."""
+        return existing.name == name or reconcile.runs_file(existing, str(file), self._origin_for(file))
 
     def not_running_message(self, name: str) -> str:
         """Return the "not running" message. It lists other copies, because the user may have meant one of those."""
@@ -215,6 +220,10 @@ class UserCopies:
     @cached_property
     def _runners(self) -> list[Path]:
         return _runners()
+
+    def _read_runs(self, run_dir: RunDir, home: str) -> list[Run]:
+        saved = state.runs(run_dir, home)
+        return [Run(each, status, self.registry.of_run(each.path, status.file)) for each, status in saved]
 
     def _outline(self, run: Run, file: Path, name: str | None) -> Existing:
         return Existing(

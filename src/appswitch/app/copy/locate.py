@@ -108,7 +108,7 @@ class Locator:
         return Copy(file, name, command, confiner, running, self.choices, self.copies)
 
     def _running(self, file: Path, name: str) -> Run | None:
-        running = self.copies.of_file([run for run in self.copies.runs if run.state.has_runner()], file, name)
+        running = [run for run in self.copies.of_file(self.copies.live_runs(), file, name) if run.state.has_runner()]
         renamed = [run for run in running if run.origin.has_default_name and self.choices.name is None]
         return next((run for run in running if run.name == name), renamed[0] if renamed else None)
 

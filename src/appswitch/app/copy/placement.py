@@ -185,9 +185,11 @@ class CopyPlacement:
         return Run(self.state, saved, self._copies.registry.of_run(self.state.path, saved.file))
 
     def _describe(self, run: Run) -> Existing:
+        existing = self._copies.describe(run, self._copy.file, self._plan.name)
+        if not self._copies.may_be_meant(existing, self._copy.file, self._plan.name):
+            return existing  # the decision ignores it, so its runner need not be woken
         has_runner = run.state.has_runner()
         is_cut_off = has_runner and run.digest == self._plan.digest and run.is_cut_off()
-        existing = self._copies.describe(run, self._copy.file, self._plan.name)
         return existing._replace(has_runner=has_runner, is_cut_off=is_cut_off)
 
     def _wanted(self, existing: Sequence[Existing], intent: Intent) -> Wanted:

@@ -18,6 +18,8 @@ def real(path: Path) -> Path:
 
 def link_in(folder: Path) -> Path | None:
     """Return the last `current` link in an absolute path, if it has one."""
+    if LINK_NAME not in folder.parts:
+        return None
     return next((each for each in (folder, *folder.parents) if each.name == LINK_NAME and os.path.islink(each)), None)
 
 

@@ -47,9 +47,8 @@ class CopyRegistry:
 
     def of_run(self, run: Path, file: str) -> CopyRecord | None:
         """Return the record of the run with this directory and application file."""
-        return next(
-            (each for each in self.records if (origin := each.origins.get(str(run))) and origin.file == file), None
-        )
+        path = str(run)
+        return next((each for each in self.records if path in each.origins and each.origins[path].file == file), None)
 
     def site_of(self, folder: Path) -> Site:
         if folder not in self._sites:

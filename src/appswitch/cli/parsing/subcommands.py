@@ -90,8 +90,8 @@ class ParentCommand(Command):
 
     def _check_options(self, subcommand: Subcommand, values: Values) -> None:
         for option in all_options(self.accepted_options):
-            takers = [name for name, command in self.subcommands.items() if _takes(command, option.name)]
-            if values.flag(option.name) and subcommand.name not in takers:
+            if values.flag(option.name) and not _takes(self.subcommands[subcommand.name], option.name):
+                takers = [name for name, command in self.subcommands.items() if _takes(command, option.name)]
                 hint = None if subcommand.name in self.program_positions else self._hints.get(option.name)
                 if hint is None and "CMD" in subcommand.arguments:
                     hint = "write -- before the command"

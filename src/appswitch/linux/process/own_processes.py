@@ -22,7 +22,7 @@ def is_named(pid: int, names: Collection[str]) -> bool:
     Any process can take any name. A program under AppSwitch cannot enter the host's namespace, so it is never accepted.
     """
     try:
-        if os.stat(f"/proc/{pid}").st_uid != os.geteuid() or procfs.process_name(pid) not in names:
+        if procfs.process_name(pid) not in names or os.stat(f"/proc/{pid}").st_uid != os.geteuid():
             return False
     except OSError:
         return False

@@ -33,6 +33,8 @@ _NO_LOGIN = 0xFFFFFFFF
 _MAX_MAP_SIZE = 256 << 10
 #: The start of /proc/PID/status, up to its tracer, is shorter than this.
 _STATUS_HEAD_SIZE = 512
+#: The kernel's own threads have the longest names.
+_MAX_NAME_SIZE = 64
 _IGNORED_BY_DEFAULT = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH))
 
 
@@ -172,7 +174,16 @@ def mapped_files(pid: int) -> str:
 
 def process_name(pid: int) -> str:
     """Return a process's name, which the process can change, or "" if it has exited."""
-    return read_text(f"/proc/{pid}/comm").strip()
+    try:  # scans ask this of every process, and a file object would double their time
+        fd = os.open(f"/proc/{pid}/comm", os.O_RDONLY)
+    except OSError:
+        return ""
+    try:
+        return os.read(fd, _MAX_NAME_SIZE).decode(errors="replace").strip()
+    except OSError:
+        return ""
+    finally:
+        os.close(fd)
 
 
 def arguments(pid: int) -> list[str]:
