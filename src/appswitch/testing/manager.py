@@ -23,6 +23,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest, ListPrograms, StopSwitch
 from appswitch.linux.isolation.program_cgroup import namespace_of
 from appswitch.linux.process import procfs, program_processes, signalling
+from appswitch.linux.process.program_processes import ProcessInfo
 from appswitch.testing.manager_client import ManagerClient
 from appswitch.testing.options import appswitch_command
 
@@ -152,11 +153,14 @@ class NetworkManager:
         """Send a signal to all processes of a command, and SIGKILL after the timeout. It is an error if any remain."""
         target = self._children[child]
         tree = ProcessTree(target.process.pid, is_child=not target.exited.is_set())
+        programs: Sequence[ObservedProgram] = ()
         with suppress(SwitchError):  # without the switch, only the program's daemons are missed
-            for program in self._programs([target.name] if target.name else []):
-                if program.pid == target.process.pid:
-                    _pin(tree, program)
-        _stop_trees([tree], number, timeout)
+            programs = self._programs([target.name] if target.name else [])
+        processes = program_processes.scan()
+        for program in programs:
+            if program.pid == target.process.pid:
+                _pin(tree, program, processes)
+        _stop_trees([tree], processes, number, timeout, target.exited)
         if tree.survivors:
             raise SwitchError(tree.failure)
         if not target.exited.is_set() and not procfs.is_exiting(target.process.pid):
@@ -174,28 +178,38 @@ class NetworkManager:
     def _stop_all(self) -> None:
         """Stop every program, including what tests under the switch have left running, and then the switch."""
         rows = client.request(self._paths.run_dir, ListPrograms())["result"]
-        trees = []
-        for program in self._programs([row["name"] for row in rows if row["name"]]):
-            trees.append(_pin(ProcessTree(program.pid, is_child=False), program))
-        _stop_trees(trees, signal.SIGTERM, _FINAL_STOP_TIMEOUT)
+        programs = self._programs([row["name"] for row in rows if row["name"]])
+        processes = program_processes.scan()
+        trees = [_pin(ProcessTree(program.pid, is_child=False), program, processes) for program in programs]
+        _stop_trees(trees, processes, signal.SIGTERM, _FINAL_STOP_TIMEOUT)
         if (connection := client.connect(self._paths.run_dir, uid=os.geteuid())) is not None:
             with connection:
                 connection.request(StopSwitch(force=True))
                 connection.wait_closed()
 
 
-def _pin(tree: ProcessTree, program: ObservedProgram) -> ProcessTree:
+def _pin(tree: ProcessTree, program: ObservedProgram, processes: list[ProcessInfo]) -> ProcessTree:
     """Make the tree include every process in the program's namespace."""
-    members = program_processes.select(program_processes.scan(), [program.namespace])
+    members = program_processes.select(processes, [program.namespace])
     tree.pin(program.namespace, [process.thread for process in members])
     return tree
 
 
-def _stop_trees(trees: Sequence[ProcessTree], number: int, timeout: float) -> None:
+def _stop_trees(
+    trees: Sequence[ProcessTree],
+    processes: list[ProcessInfo],
+    number: int,
+    timeout: float,
+    exited: threading.Event | None = None,
+) -> None:
+    """Stop the trees' processes. `processes` is a recent scan, and `exited` ends the wait for the next one early."""
     remaining = trees
-    while remaining:
-        processes, now = program_processes.scan(), time.monotonic()
-        if remaining := [tree for tree in remaining if not tree.stop_step(processes, now, timeout, number)]:
-            time.sleep(STEP_INTERVAL)
+    while True:
+        pause = exited.wait if exited and not exited.is_set() else time.sleep
+        now = time.monotonic()
+        if not (remaining := [tree for tree in remaining if not tree.stop_step(processes, now, timeout, number)]):
+            break
+        pause(STEP_INTERVAL)
+        processes = program_processes.scan()
     for tree in trees:
         tree.close()
