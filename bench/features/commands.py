@@ -29,7 +29,7 @@ from ..harness.procs import Unavailable
 from ..harness.record import Run
 from ..harness.switch import Switch
 from ..report import commands as report
-from . import daily
+from . import daily, interfaces
 from .sandbox import let_users_open_tun
 
 #: A start is short and varies widely, so it is repeated this often in each round.
@@ -106,6 +106,9 @@ CASES: dict[str, Callable[[Lab, Switch], None]] = {
     report.SANDBOX: measure_sandbox,
     report.DAILY: lambda lab, _: daily.measure_alone(lab),
     report.CROWD: lambda lab, _: daily.measure_in_crowd(lab),
+    report.PYTHON_API: lambda lab, _: interfaces.measure_python_api(lab),
+    report.WINDOW: lambda lab, _: interfaces.measure_window(lab),
+    report.COMPOSE: lambda lab, _: interfaces.measure_compose(lab),
 }
 
 

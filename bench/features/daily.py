@@ -3,13 +3,18 @@
 Each variant of `--compare` has its own switch and folders, and all take their turns in each round.
 """
 
+import re
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from http import HTTPStatus
 from pathlib import Path
+from urllib.error import HTTPError
+from urllib.parse import urljoin
+from urllib.request import HTTPCookieProcessor, ProxyHandler, build_opener
 
 from appswitch.client import Client
 from appswitch.linux.process import procfs
@@ -30,6 +35,7 @@ sys.stdin.read()
 """
 #: The megabytes that a start command prints, in lines of 100 bytes.
 OUTPUT_SIZE = 30
+_MAP_PATHS = ("v1/status", "v1/services", "v1/programs", "v1/traffic", "copies.json")
 
 
 class Desk:
@@ -57,6 +63,34 @@ class Desk:
     def start(self, folder: str) -> None:
         self.time("app", "up", "-d", "--", *SERVER, folder=folder)
 
+    def keep_running(self, stack: ExitStack, *words: str, folder: str = "shop") -> str:
+        """Start a command that runs until `stack` is closed, and return the first line of its output with a URL."""
+        argv, place = [self.switch.executable, *words], self._home / folder
+        streams = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+        process = stack.enter_context(subprocess.Popen(argv, cwd=place, env=self.environment, text=True, **streams))
+        stack.callback(process.terminate)
+        if (line := next((line for line in process.stdout if "://" in line), None)) is None:
+            raise Unavailable(f"`{' '.join(argv)}` printed no URL")
+        return line
+
+    def open_map(self, stack: ExitStack) -> Callable[[], None]:
+        """Start `appswitch ui`, and return a function that asks it for all that the page's listings need."""
+        [link] = re.findall(r"http://\S+", self.keep_running(stack, "ui", "--no-browser"))
+        browser = build_opener(ProxyHandler({}), HTTPCookieProcessor())
+        with browser.open(link) as reply:
+            page = urljoin(link, reply.headers["Refresh"].partition("url=")[2])
+
+        def refresh() -> None:
+            for path in _MAP_PATHS:
+                try:
+                    with browser.open(page + path) as reply:
+                        reply.read()
+                except HTTPError as error:
+                    if error.code != HTTPStatus.NOT_FOUND:  # an earlier release may not have the path
+                        raise
+
+        return refresh
+
     def keep_connection(self, stack: ExitStack) -> None:
         """Start a program that is connected to itself, so that listings have a connection to look for."""
         argv = [self.switch.executable, "run", "--name", "talker", "--", sys.executable, "-ISc", _TALKER]
@@ -78,7 +112,7 @@ class Desk:
 
 
 @contextmanager
-def _desks(lab: Lab) -> Iterator[dict[str, Desk]]:
+def open_desks(lab: Lab) -> Iterator[dict[str, Desk]]:
     """Yield each variant's desk by its name, with one copy up."""
     with ExitStack() as stack:
         desks = {}
@@ -91,7 +125,7 @@ def _desks(lab: Lab) -> Iterator[dict[str, Desk]]:
         yield desks
 
 
-def _samplers(desk: Desk) -> dict[str, Callable[[], float]]:
+def _samplers(desk: Desk, stack: ExitStack) -> dict[str, Callable[[], float]]:
     """Return the commands in an order that leaves the copy up."""
     return {
         report.PYTHON: partial(desk.time_program, [sys.executable, "-c", "pass"]),
@@ -108,6 +142,9 @@ def _samplers(desk: Desk) -> dict[str, Callable[[], float]]:
         report.INSPECT: partial(desk.time, "inspect", "shop"),
         report.PROGRAMS_QUERY: partial(_time_call, desk.api.programs),
         report.TRAFFIC_QUERY: partial(_time_call, desk.api.traffic),
+        report.METRICS_QUERY: partial(_time_call, desk.api.metrics),
+        report.MAP: partial(_time_call, desk.open_map(stack)),
+        **{f"`{line}`": partial(desk.time, *line.split()) for line in report.OTHER_LINES},
     }
 
 
@@ -118,15 +155,17 @@ def _time_call(call: Callable[[], object]) -> float:
 
 
 def _time_commands(lab: Lab, case: str, desks: dict[str, Desk]) -> None:
-    for _ in range(2 * lab.settings.rounds):
-        for name, desk in desks.items():
-            for cell, sample in _samplers(desk).items():
-                time.sleep(0.05)  # the kernel and the switch may still be removing the previous program
-                lab.results.add(case, cell, name, sample())
+    with ExitStack() as stack:
+        samplers = {name: _samplers(desk, stack) for name, desk in desks.items()}
+        for _ in range(2 * lab.settings.rounds):
+            for name, cells in samplers.items():
+                for cell, sample in cells.items():
+                    time.sleep(0.05)  # the kernel and the switch may still be removing the previous program
+                    lab.results.add(case, cell, name, sample())
 
 
 def measure_alone(lab: Lab) -> None:
-    with _desks(lab) as desks:
+    with open_desks(lab) as desks:
         _time_commands(lab, report.DAILY, desks)
         for _ in range(lab.settings.rounds):
             for name, desk in desks.items():
@@ -134,7 +173,7 @@ def measure_alone(lab: Lab) -> None:
 
 
 def measure_in_crowd(lab: Lab) -> None:
-    with _desks(lab) as desks, ExitStack() as stack:
+    with open_desks(lab) as desks, ExitStack() as stack:
         for name, desk in desks.items():
             before = desk.memory()
             for number in range(1, report.COPIES):
