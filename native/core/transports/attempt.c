@@ -69,7 +69,7 @@ Object attempt_add_end(const struct attempt *attempt, Object cookie, Object opti
     return end_add(attempt->call->program, cookie, attempt->family, false, &shown, options);
 }
 
-/* Close our copy of the caller's old socket, and return whether it was the last one (see linux.epoll.LastReference). */
+/* Close our copy of the caller's old socket, and return whether it was the last one (see linux.process.epoll). */
 bool attempt_close_last(struct attempt *attempt)
 {
     if (reference_count(attempt->sock) == 1) {
