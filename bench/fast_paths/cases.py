@@ -5,8 +5,6 @@ as long as they run, which rounds on the same ones would report as a gain.
 """
 
 import itertools
-import resource
-import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
@@ -117,25 +115,6 @@ def _with_failover(client: str, lab: Lab, without: str) -> Sample:
         raise Unavailable(f"the hosts failed: {brief(str(error))}") from None
 
 
-def _children_seconds() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
-
-
-def _starts(lab: Lab, without: str) -> Sample:
-    """Start one program after the other. The processor time includes that of the commands."""
-    with lab.switch(without=without) as switch:
-        start = partial(lab.procs.run, switch.run("true"), env=switch.env)
-        start()
-        before = switch.times()
-        started_at, children_before = time.monotonic(), _children_seconds()
-        for _ in range(lab.settings.starts):
-            start()
-        elapsed, seconds = time.monotonic() - started_at, _children_seconds() - children_before
-        seconds += switch.time_since(before).seconds
-    return Sample(lab.settings.starts / elapsed, 1e6 * seconds / lab.settings.starts)
-
-
 #: The workloads, by the names of the rows in report/fast_paths.py.
 CASES: dict[str, Case] = {
     "core": _case(Switched, _new_connections),
@@ -154,5 +133,4 @@ CASES: dict[str, Case] = {
     "udp-core": _case(Clustered, _stream),
     "libcrypto": _case(Clustered, _stream),
     "dns-repeats": _case(_of_user(Switched), _lookups),
-    "launcher": _starts,
 }

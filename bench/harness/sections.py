@@ -1,6 +1,7 @@
 """Reads and replaces the sections of a page in docs/results, so that several commands can share the page.
 
-A page describes its machine once, above the sections. A section keeps its own description only if that differs.
+A page describes its machine once, above the sections with figures. A section keeps its own description only if
+that differs.
 """
 
 import re
@@ -30,7 +31,8 @@ def replace_section(page: str, heading: str, text: str, before: str = "") -> str
         parts[headings.index(heading)] = section
     else:
         parts.insert(headings.index(before) if before in headings else len(parts), section)
-    return "\n\n".join(_with_shared_machine(*parts)) + "\n"
+    head = next((index for index, part in enumerate(parts) if SHARED_MACHINE in part), 0)
+    return "\n\n".join([*parts[:head], *_with_shared_machine(*parts[head:])]) + "\n"
 
 
 def _with_shared_machine(head: str, *sections: str) -> list[str]:

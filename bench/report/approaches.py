@@ -63,8 +63,6 @@ Here nginx runs under each of them, and every cell is the result of an experimen
 
 {table(["", SHARED, IDENTIFIED, OUTAGE, COMMANDS, THROUGHPUT, RATE], rows)}
 
-Figures are medians, with the lowest and the highest sample in brackets.
-
 {made(run, "make bench-approaches")}
 
 ### Where AppSwitch loses
@@ -77,7 +75,7 @@ A move takes no configuration, but the outage is longer than with a route, ARP e
 at once: `appswitch run` must start the program, and gossip must carry the news. AppSwitch also needs its processes on
 every host, and must start the clients as well as the servers.
 
-### Method
+### Rows and columns
 
 Each row has three hosts of its own, one for the clients and two for the service. They are network namespaces on a
 bridge, and share the machine's processors. So the speeds show processor cost, not the limits of a real link.

@@ -28,7 +28,7 @@ def files(run: Run) -> dict[str, str]:
 ## Busy servers
 
 *Root* is root's switch, *user* an ordinary user's with its defaults, and *pasta* the network of rootless Podman. The
-bridge and the outside are those of the [workloads](#method).
+bridge and the outside are those of the [workloads](#networks-and-programs).
 
 {made(run, "make bench WHAT=busy")}
 

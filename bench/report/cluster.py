@@ -64,9 +64,7 @@ def _connections(results: Results) -> str:
 
 {table(["", *_COMPARED], rows)}
 
-The switch adds no round trip to a connect, and is not in the data path afterwards. [One host](performance.md) explains
-*one core*, *unpinned* and *polling*. *Without the core*, the
-[compiled core](../guides/operating.md#check-the-compiled-core) is off, and the brackets show the ratio to native.
+The switch adds no round trip to a connect, and is not in the data path afterwards.
 """
 
 

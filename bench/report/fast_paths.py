@@ -29,7 +29,7 @@ _NEW_CONNECTIONS = "new connections to nginx"
 _STREAM = "a UDP stream between hosts"
 _BUSY_PROXY = f"nginx with {IDLE_COUNT:,} clients, to the outside"
 
-#: The rows, by the names that `--only` takes.
+#: The rows, by the names that `--only` takes. host/startup.py measures the launcher.
 ROWS = {
     "core": Row(features.CORE, _NEW_CONNECTIONS),
     "cached-checks": Row(features.CACHED_CHECKS, f"{_NEW_CONNECTIONS} with `TCP_DEFER_ACCEPT`"),
@@ -47,7 +47,6 @@ ROWS = {
     "udp-core": Row(features.UDP_CORE, _STREAM),
     "libcrypto": Row(features.LIBCRYPTO, _STREAM),
     "dns-repeats": Row(features.DNS_REPEATS, "lookups of one outside name (user)"),
-    "launcher": Row(features.LAUNCHER, "`appswitch run -- true`"),
 }
 
 
@@ -67,9 +66,9 @@ def files(run: Run) -> dict[str, str]:
 ## Fast paths
 
 [`APPSWITCH_WITHOUT`](../reference/switch.md#settings) turns off code that exists only for speed. Each row
-measures one such path on the workload that it exists for, so other programs gain less or nothing. The last two columns
-are the processor time of the switches for one request, datagram, lookup or start. For `launcher`, they include the
-command's own.
+measures one fast path on the workload that it exists for, so other programs gain less or nothing. The last two columns
+are the processor time of the switches for one request, datagram or lookup. The gain of the fast path `launcher` is
+under [Starting a program](#starting-a-program).
 
 {made(run, "make bench-fast-paths")}
 

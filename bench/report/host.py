@@ -31,8 +31,8 @@ def markdown(run: Run) -> str:
 
 {made(run, "make bench-host")}
 
-*Without the core*, the [compiled core](../guides/operating.md#check-the-compiled-core) is off, so Python answers all
-calls. That column has {min(run.settings.rounds, REFERENCE_ROUNDS)} rounds, and its brackets show the ratio to native.
+This section measures single operations on one host. The column *without the core* has
+{min(run.settings.rounds, REFERENCE_ROUNDS)} rounds.
 """
     measured = {case for case in sections if run.results.has(case)}
     if run.results.has(stores.CASE):
@@ -69,8 +69,8 @@ def _connections(run: Run) -> str:
 
 {table(head, rows)}
 
-One client makes one connection at a time. A *blocking* server waits in `accept()` and `read()`, and a *polling* server
-in `epoll_wait()`. *Over Unix* uses [`--transport unix`](../reference/differences.md#unix-sockets-in-place-of-tcp).
+One client makes one connection at a time. *Over Unix* uses
+[`--transport unix`](../reference/differences.md#unix-sockets-in-place-of-tcp).
 """
 
 

@@ -144,11 +144,11 @@ slow to simulate, so they have few samples.
 
 ## Repair of a missed change
 
-Gossip leaves a host out now and then. Hosts notice this by comparing checksums of their tables, and fetch what is
+Gossip leaves a host out now and then. Hosts notice a gap by comparing checksums of their tables, and fetch what is
 missing. Here some hosts lose all gossip about a change for its first {MISSED_FOR:.0f} seconds, in a network with
 {percent(losses[-1])} loss. The times count from the change itself.
 
-{table(["seconds until such a host has it", *head], repair)}
+{table(["seconds until the host has it", *head], repair)}
 
 ## Failure detection
 
@@ -165,7 +165,7 @@ The simulation also counts healthy hosts that are wrongly marked as failed. In a
 
 The *busy* cluster has 10 changes a second among 10,000 services, or among one service per host if that is more. These
 figures count only gossip. A member of a secure cluster also probes its tunnels, and
-[sends about ten times as much](performance.md#a-large-cluster) when it is idle.
+[sends much more](performance.md#a-large-cluster) when it is idle.
 
 {table(["cost to one host", *head], costs)}
 
@@ -197,8 +197,8 @@ Every host keeps a full copy of the member list and of the service table, which 
 
 - **Members.** A host accepts at most {gossip.members:,} members, including those that failed in the last 24 hours.
 - **The state for a join.** A host that joins gets all members and rows in a single message, which may have at most
-  {gossip.stream >> 20} MiB. A real host without programs takes about {_HOST_BYTES} bytes of it (a simulated one takes
-  fewer).
+  {gossip.stream >> 20} MiB. A real host without programs takes about {_HOST_BYTES} bytes of that message, and a
+  simulated host takes fewer.
 - **Rows.** The service table holds at most {MAX_ROWS:,} rows. A host has about {_HOST_ROWS} rows of its own, and
   {_SERVER_ROWS} more for each named server. With {gossip.members:,} hosts, that leaves room for about {servers:.0f}
   servers on each host.

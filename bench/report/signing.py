@@ -30,7 +30,7 @@ def with_section(page: str, run: Run) -> str:
     section = f"""
 In a secure cluster, a host signs its rows of the service table each time they change, and the other hosts check them.
 A signature covers all rows of a host, so a change costs more to check if its author has many rows. At {_RATE} changes a
-second, every host spends {core_share(ROWS[0])} of a core on them if the authors have {ROWS[0]:,} rows each, but
+second, every host spends {core_share(ROWS[0])} of a core on the checks if the authors have {ROWS[0]:,} rows each, but
 {core_share(ROWS[-1])} if they have {ROWS[-1]:,}.
 
 A host that starts must check the rows of all other hosts, and the *ledger*, which lists their certificates and

@@ -64,7 +64,7 @@ def is_measured(workload: str, network: str) -> bool:
 
 
 def files(run: Run) -> dict[str, str]:
-    """Return the section and its plot, by file name. They show the workloads and networks that the run included."""
+    """Return the section and the plot at the top of the page, by file name. They show what the run included."""
     results = run.results
     cells = [cell for cell in WORKLOADS if cell in results.cells(CASE)]
     networks = results.variants(CASE)
@@ -78,15 +78,13 @@ as AppSwitch and hands over a descriptor, but does nothing else. No switch of th
 
 {made(run, "make bench WHAT=workloads")}
 
-![The rate of each workload, divided by the bridge's]({PLOT})
-
 {rates(results, "requests a second", {cell: WORKLOADS[cell][0] for cell in cells}, without=UNIX)}
 
 {_cached(results, cells) if {CACHED, CACHED_KERNEL} & {*networks} else ""}
 
 {_over_unix(results, cells) if UNIX in networks else ""}
 
-### Method
+### Networks and programs
 
 On the bridge, each program has its own network namespace, and dnsmasq answers lookups. The bridge has no firewall,
 which is its best case, and NAT to the *outside*, which is another namespace. TIME_WAIT is off everywhere. Clients make
@@ -147,7 +145,8 @@ def _over_unix(results: Results, cells: Sequence[str]) -> str:
 ### Unix pairs
 
 Under root's switch with [`--transport unix`](../reference/differences.md#unix-sockets-in-place-of-tcp), a pair of Unix
-sockets takes the place of TCP.
+sockets takes the place of TCP. The gain differs with the workload: this table has nginx, and other sections have
+[a stream](#one-stream) and [bare connections](#new-connections).
 
 {table(["rate", "Unix pair ÷ TCP"], rows)}
 """

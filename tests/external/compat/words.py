@@ -18,7 +18,7 @@ UDP or tests what only TCP does), and on two hosts of a cluster. A run passes if
 CANNOT = """
 ### What cannot work
 
-Each of these fails at once, with the error that programs get on a host without the feature. Broadcast
+The calls below fail at once, with the error that programs get on a host without the feature. Broadcast
 does work in [containers](../reference/container-networks.md#udp-multicast-and-ping). Multicast works
 [within one program](../reference/differences.md#multicast).
 

@@ -21,9 +21,10 @@ from appswitch.linux import features
 
 def test_each_fast_path_has_a_workload_and_a_published_row():
     assert list(cases.CASES) == list(report.ROWS)
-    assert {row.path for row in report.ROWS.values()} == set(features.FAST_PATHS)
+    assert {row.path for row in report.ROWS.values()} == set(features.FAST_PATHS) - {features.LAUNCHER}
     page = (PAGES_DIR / PAGE.file).read_text()
     assert [row for row in report.ROWS.values() if f"| `{row.path}`: {row.workload} " not in page] == []
+    assert "| … without the [compiled launcher]" in page
 
 
 @pytest.mark.tooling
@@ -47,8 +48,8 @@ def test_only_the_second_variant_lacks_the_fast_path(tmp_path, monkeypatch):
 
     monkeypatch.setitem(cases.CASES, "udp-batches", case)
     with Procs() as procs:
-        lab = Lab(procs, tmp_path, Settings(rounds=1, starts=2))
-        PAGE.measure(lab, ["udp-batches", "launcher"])
+        lab = Lab(procs, tmp_path, Settings(rounds=1, transfer_s=0.2))
+        PAGE.measure(lab, ["udp-batches", "udp-offload"])
     assert turned_off == ["udp-core", "udp-core,udp-batches"]
     assert not list(lab.results.gaps())
-    assert lab.results.median(report.TIME, "launcher", report.WITHOUT)
+    assert lab.results.median(report.TIME, "udp-offload", report.WITHOUT)

@@ -64,12 +64,13 @@ def test_the_report_on_programs_keeps_the_test_suites() -> None:
     assert_only_one_section_is_new(before, with_section(before, compat.markdown([], {}, {}, DATE)), "## Programs")
 
 
-def test_a_section_describes_its_machine_only_if_the_page_has_another() -> None:
+@pytest.mark.parametrize("head", ["# Title", "# Title\n\n## Advice\n\nNo figures.\n\n## Method"], ids=["top", "method"])
+def test_a_section_describes_its_machine_only_if_the_page_has_another(head: str) -> None:
     def section(heading: str, machine: str) -> str:
         return f"## {heading}\n\nFigures.\n\n{OWN_MACHINE}{machine}."
 
     def page_of(machine: str) -> str:
-        return f"# Title\n\n{SHARED_MACHINE}{machine}.\n\n## A\n\nFigures.\n\n## B\n\nFigures.\n"
+        return f"{head}\n\n{SHARED_MACHINE}{machine}.\n\n## A\n\nFigures.\n\n## B\n\nFigures.\n"
 
     assert with_section(page_of("abacus"), section("A", "abacus")) == page_of("abacus")
     mixed = with_section(page_of("abacus"), section("B", "slide rule"))
