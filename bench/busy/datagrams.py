@@ -38,7 +38,7 @@ def streams(stack: Stack, server: str, *directions: str) -> list[Client]:
         return ["timeout", f"{seconds + _TIMEOUT_S:g}", *argv]
 
     def transfer(direction: str) -> Client:
-        return lambda: parse_load(stack.run(command(direction, stack.lab.settings.transfer_s)))
+        return lambda: parse_load(stack.run(command(direction, stack.lab.settings.stream_s)))
 
     stack.wait(*command("download", 0))
     return list(map(transfer, directions))

@@ -46,7 +46,7 @@ class Client:
 
     def _stream(self) -> float:
         """Return the Gbit/s of one stream to the container."""
-        seconds = 5 * self._settings.transfer_s
+        seconds = self._settings.stream_s
         output = self._run(f"iperf -c 127.0.0.1 -p {self._ports[_STREAM_PORT]} -t {seconds:.2f} -y C")
         if not (match := re.search(r"^(?:[^,]*,){8}([1-9]\d*)", output, re.MULTILINE)):
             raise Unavailable(f"iperf has failed: {brief(output)}")

@@ -69,7 +69,7 @@ class Pair:
 
     def throughput(self, cell: str) -> Sample:
         """Return the throughput in Gbit/s, and the CPU nanoseconds per KiB."""
-        seconds = 3 * self._settings.transfer_s
+        seconds = self._settings.stream_s
         command = f"iperf -c {self._server} -l {report.SIZES[cell]} -t {seconds:.2f} -y C"
         output, _, busy = repeat_if_late(partial(self._timed, command), seconds, itemgetter(0))
         count, rate = _parse_numbers(r"^(?:[^,]*,){7}([1-9]\d*),(\d+)", output)

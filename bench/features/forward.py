@@ -126,10 +126,11 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         for route in routes.values():
             until(route.works, f"the route at port {route.port}")
         for cell in report.CELLS:
+            seconds = lab.settings.requests_s if cell == report.NEW else lab.settings.stream_s
             for _ in range(lab.settings.rounds):
                 for (case, variant), route in routes.items():
                     if case in cases:
-                        lab.results.add(case, cell, variant, route.measure(cell, f"{lab.settings.requests_s:.0f}"))
+                        lab.results.add(case, cell, variant, route.measure(cell, f"{seconds:.0f}"))
 
 
 def write(run: Run) -> dict[str, str]:

@@ -129,7 +129,7 @@ def _relayed(lab: Lab, cpu: int | None, own: ExitStack) -> SocketRecords:
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
     """Run all measurements, with new servers and switches for each CPU placement."""
-    seconds = lab.settings.transfer_s
+    seconds = lab.settings.stream_s
     for placement, cpu in ((PINNED, 0), (UNPINNED, None)):
         with ExitStack() as stack:
             variants: dict[str, SocketRecords] = {}

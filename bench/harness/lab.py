@@ -33,7 +33,9 @@ class Settings:
     rounds: int = 5
     """The number of alternating runs behind each figure."""
     transfer_s: float = 0.4
-    """The seconds of one iperf transfer, or of one stream of datagrams."""
+    """The seconds of one run of lookups or of UDP round trips."""
+    stream_s: float = 5.0
+    """The seconds of one TCP stream, or of one stream of datagrams. A shorter stream shows mostly its own start."""
     transactions: int = 1000
     """The transactions per run. A tenth as many precede them as a warm-up."""
     requests_s: float = 1.0
@@ -53,7 +55,9 @@ class Settings:
 
 
 FULL = Settings()
-QUICK = Settings(rounds=3, transfer_s=0.15, transactions=500, starts=10, idle_s=4.0, listeners=10, deaths=1, hosts=8)
+QUICK = Settings(
+    rounds=3, transfer_s=0.15, stream_s=1.0, transactions=500, starts=10, idle_s=4.0, listeners=10, deaths=1, hosts=8
+)
 
 
 @dataclass

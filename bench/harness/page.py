@@ -117,7 +117,7 @@ def _parser(page: Page) -> argparse.ArgumentParser:
             parser.add_argument(option, action="extend", type=choose, metavar=metavar, help=", ".join(names))
     for option, limit, text in (
         ("--rounds", MAX_ROUNDS, "how often to measure each figure"),
-        ("--seconds", MAX_SECONDS, "the length of a run of requests; transfers grow in proportion"),
+        ("--seconds", MAX_SECONDS, "the length of a run of requests, and the least length of a stream"),
     ):
         parser.add_argument(option, type=partial(_parse_count, limit), metavar="N", help=f"{text} (1 to {limit})")
     if page.switches:
@@ -156,7 +156,8 @@ def _settings(args: argparse.Namespace) -> Settings:
     settings = QUICK if args.quick else FULL
     if args.seconds:
         transfer_s = settings.transfer_s * args.seconds / settings.requests_s
-        settings = replace(settings, requests_s=args.seconds, transfer_s=transfer_s)
+        stream_s = max(settings.stream_s, args.seconds)
+        settings = replace(settings, requests_s=args.seconds, transfer_s=transfer_s, stream_s=stream_s)
     if args.scale:
         settings = replace(settings, scale=args.scale)
     return replace(settings, rounds=args.rounds or settings.rounds, hosts=args.hosts or settings.hosts)

@@ -1,7 +1,7 @@
 """Parses the reports of iperf 2, and repeats the runs that a bug of its server distorts.
 
 The server of iperf 2.1.8 can miss a wake-up between two of its threads, and then closes the connection a second late.
-The client counts that second, so a run of 0.4 s reports less than a third of its rate. This happens on any network.
+The client counts that second, and so reports too low a rate. This happens on any network.
 """
 
 import re

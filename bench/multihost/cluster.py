@@ -203,9 +203,9 @@ def _measure_round(pair: Pair, placement: str, count: int) -> None:
     lines = pair.run([*lab.transact, "exchange", "{}", str(ROLES["echo"]), *counts]).split()
     add("exchange", "1 byte each way", quantile([int(line) / 1000 for line in lines], 0.5))
     for size, length in SIZES.items():
-        seconds = f"{lab.settings.transfer_s:g}"
+        seconds = f"{lab.settings.stream_s:g}"
         argv = ["iperf", "-c", "{}", "-p", str(ROLES["iperf"]), "-l", str(length), "-t", seconds, "-y", "C"]
-        output = repeat_if_late(partial(pair.run, argv), lab.settings.transfer_s)
+        output = repeat_if_late(partial(pair.run, argv), lab.settings.stream_s)
         add("throughput", size, parse_csv(output.splitlines()[0]))
 
 

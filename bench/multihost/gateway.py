@@ -119,6 +119,7 @@ class Setup:
         if cell == report.LATENCY:
             number, unit = self._run_and_match(r"^ +50% +([\d.]+)(\w+)", *wrk, "-c1", "--latency")
             return float(number) * _MICROSECONDS[unit]
+        seconds = f"{self._settings.stream_s:g}"
         iperf = f"iperf -c {self._address} -p {self._port + 1} -l {report.SIZES[cell]} -t {seconds} -y C"
         output = repeat_if_late(partial(self._client.do, *iperf.split()), float(seconds))
         return float(*_match(r"^(?:[^,]*,){8}([1-9]\d*)", output)) / 1e9

@@ -13,8 +13,8 @@ CIPHER, WRITE_KIB = "TLS_AES_256_GCM_SHA384", 128
 
 
 def transfer_seconds(settings: Settings) -> int:
-    """Return a longer duration than usual, because TCP settles slowly over a tunnel that drops packets."""
-    return max(1, round(5 * settings.transfer_s))
+    """Return the length of a stream in whole seconds, as iperf3 needs it."""
+    return max(1, round(settings.stream_s))
 
 
 def _row(results: Results, variant: str) -> list[str]:

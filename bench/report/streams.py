@@ -26,7 +26,7 @@ repeats the experiment of the paper's Figure 3. *Unix* is root's switch with the
 
 {workloads.rates(results, "writes a second", titles)}
 
-Each run of iperf 2 sends one stream for {run.settings.transfer_s:g} s.
+Each run of iperf 2 sends one stream for {run.settings.stream_s:g} s.
 
 {gaps(results)}
 """

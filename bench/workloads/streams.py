@@ -17,7 +17,7 @@ def _iperf(stack: Stack, *, size: int) -> Client:
     address = stack.network.address(APP)
     stack.serve(APP, ["iperf", "-s", "-p", str(_PORT)])
     stack.wait_for_port(APP, _PORT)
-    seconds = stack.lab.settings.transfer_s
+    seconds = stack.lab.settings.stream_s
     argv = ["iperf", "-c", address, "-p", str(_PORT), "-l", str(size), "-t", f"{seconds:g}", "-y", "C"]
     return lambda: throughput.parse_writes(throughput.repeat_if_late(partial(stack.run, argv), seconds), size)
 

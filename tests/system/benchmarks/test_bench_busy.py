@@ -76,7 +76,7 @@ def test_datagrams_and_lookups_reach_the_outside(tmp_path, monkeypatch):
     for program in ("dnsmasq", "ip"):
         need(program)
     with Procs() as procs:
-        lab = Lab(procs, tmp_path, Settings(rounds=1, transfer_s=0.05), networks=[ROOT])
+        lab = Lab(procs, tmp_path, Settings(rounds=1, transfer_s=0.05, stream_s=0.05), networks=[ROOT])
         datagrams.measure(lab, ["udp", "lookup"])
     assert not list(lab.results.gaps())
     for row in (*datagrams.report.ROWS["udp"], *datagrams.report.ROWS["lookup"]):

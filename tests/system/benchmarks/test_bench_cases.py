@@ -21,7 +21,7 @@ from bench.host import allow_list, footprint, forwarders, peers, stores, transac
 
 pytestmark = pytest.mark.tooling
 
-SHORT = Settings(rounds=2, transfer_s=0.01, transactions=1, starts=1, idle_s=0)
+SHORT = Settings(rounds=2, transfer_s=0.01, stream_s=0.01, transactions=1, starts=1, idle_s=0)
 #: What programs print, by a word of their command line.
 PRINTED = {
     "redis-benchmark": '"GET","5.0"',
