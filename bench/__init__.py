@@ -4,7 +4,7 @@ Run them from the repository root. A result is keyed by case (benchmark), cell (
 
 The benchmarks:
 
-    host/        the cases of `make bench-host`, which __main__.py runs: the overhead on one host
+    host/        the cases of `make bench WHAT=host`, which __main__.py runs: the overhead on one host
     workloads/   ordinary application stacks: gunicorn, PHP-FPM, Go, Node and others; and one stream of iperf
     busy/        servers with thousands of idle clients, and UDP and DNS that leave the host, with and without root
     pressure/    failures with stopped servers, bursts and thousands of clients, beside a bridge
@@ -12,7 +12,7 @@ The benchmarks:
     multihost/   several hosts, each a network namespace: clusters, encryption, gateways and failures
     approaches/  one service with routes, ports, VXLAN, NAT, DNS, a proxy and AppSwitch
     simulation/  simulated clusters of up to 16,000 hosts
-    all.py       `make bench-all`: everything that writes a page, in turn
+    all.py       `make bench WHAT=all`: everything that writes a page, in turn
 
 Their infrastructure:
 

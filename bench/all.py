@@ -1,7 +1,8 @@
-"""`make bench-all`: runs every make target that writes measurements into docs/, and continues after a failure."""
+"""`make bench WHAT=all`: runs every job that writes into docs/results, and continues after a failure."""
 
 import contextlib
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -12,36 +13,34 @@ from pathlib import Path
 from .harness import machine
 from .harness.paths import RESULTS_DIR, ROOT
 
-#: The last three install many packages, so they come after everything that measures speed.
-TARGETS = (
-    "bench-workloads",
-    "bench-streams",
-    "bench-busy",
-    "bench-datagrams",
-    "bench-host",
-    "bench-udp",
-    "bench-kernel",
-    "bench-fast-paths",
-    "bench-cluster",
-    "bench-failover",
-    "bench-secure",
-    "bench-gateway",
-    "bench-approaches",
-    "bench-sandbox",
-    "bench-forward",
-    "bench-commands",
-    "bench-containers",
-    "bench-app-docker",
-    "bench-kubernetes",
-    "bench-detection",
-    "bench-fleet",
-    "bench-pressure",
-    "sim",
-    "sim-signing",
-    "compat",
-    "suites",
-    "suites-projects",
+BENCHMARKS = (
+    "workloads",
+    "streams",
+    "busy",
+    "datagrams",
+    "host",
+    "udp",
+    "kernel",
+    "fast-paths",
+    "cluster",
+    "failover",
+    "secure",
+    "gateway",
+    "approaches",
+    "sandbox",
+    "forward",
+    "commands",
+    "containers",
+    "app-docker",
+    "kubernetes",
+    "detection",
+    "fleet",
+    "pressure",
+    "scale",
+    "signing",
 )
+#: These jobs of `make check` install many packages, so they come after everything that measures speed.
+CHECKS = ("compat", "suites", "suites-projects")
 TIME_LIMIT, GRACE = 3600.0, 180.0
 """The seconds that a step may take, and those that it then has to clean up."""
 
@@ -63,7 +62,8 @@ def run_all(steps: Mapping[str, Sequence[str]], logs: Path, time_limit: float = 
     finally:
         print("", *summary, sep="\n")
     if failed:
-        print(f"\nThe pages of failed steps may be old or incomplete. To repeat them: make -k {' '.join(failed)}")
+        print("\nThe sections of the failed steps may be old or incomplete. To repeat those steps:")
+        print(*(shlex.join(steps[name]) for name in failed), sep="\n")
     return 1 if failed else 0
 
 
@@ -92,8 +92,10 @@ def main() -> int:
     # A background job inherits an ignored SIGINT, and would pass that on to the steps.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
+    steps = {name: ["make", "bench", f"WHAT={name}"] for name in BENCHMARKS}
+    steps |= {name: ["make", "check", f"WHAT={name}"] for name in CHECKS}
     try:
-        return run_all({name: ["make", "--no-print-directory", name] for name in TARGETS}, RESULTS_DIR / "logs")
+        return run_all(steps, RESULTS_DIR / "logs")
     except KeyboardInterrupt:
         return 130
 

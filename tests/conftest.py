@@ -106,7 +106,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         left_out = {item for item in others if item.path.parent.name not in _OWNERSHIP}
         for item in left_out:
             item.add_marker("extended")
-        if "other_mode" not in config.option.markexpr:  # `make test-other-modes` asks for them
+        if "other_mode" not in config.option.markexpr:  # `make check WHAT=other-modes` asks for them
             items[:] = [item for item in items if item not in left_out]
             config.hook.pytest_deselected(items=list(left_out))
 

@@ -1,4 +1,4 @@
-"""Generates docs/reference/cli.md and cli/parsing/catalog.jsonl from the command definitions: `make cli-reference`."""
+"""Generates docs/reference/cli.md and cli/parsing/catalog.jsonl from the command definitions: `make generate`."""
 
 import re
 from collections import Counter
@@ -100,7 +100,7 @@ def text() -> str:
     common = [row for row, count in uses.items() if count >= _MIN_COMMON_USES and _name(row) not in _IMPLIED_OPTIONS]
     parts = [
         "# Command reference",
-        "This page is generated from `appswitch COMMAND --help` by `make cli-reference`. That help also lists the "
+        "This page is generated from `appswitch COMMAND --help` by `make generate`. That help also lists the "
         "keys of each command's JSON, and summarizes the pages under *See also*. `appswitch COMMAND -h` "
         "shows only the main options and the examples.",
         "| task | commands |\n|---|---|\n"

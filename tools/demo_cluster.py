@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""`make demo-cluster`: runs one application file on one host, then on three.
+"""`make check WHAT=demo-cluster`: runs one application file on one host, then on three.
 
 examples/figure1/app.toml describes two Web, two App and one DB; Web may not reach DB. Each host is a network namespace
 on a private bridge, so the demo needs root. It checks each result, and exits with 0 only if all checks pass.

@@ -7,7 +7,7 @@ from pathlib import Path
 
 LOCK = Path("requirements-dev.txt")
 HEAD = """\
-# The versions that `make venv`, `dev` and `docs` install. Renewed by `make lock`; pip has the ranges of pyproject.toml.
+# The versions that `make` installs into .venv. Renewed by `make lock`; pip has the ranges of pyproject.toml.
 """
 
 

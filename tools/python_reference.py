@@ -1,4 +1,4 @@
-"""Generates docs/reference/python.md from signatures and docstrings. Run it with `make python-reference`.
+"""Generates docs/reference/python.md from signatures and docstrings. Run it with `make generate`.
 
 The result is plain Markdown, so that it can be read in a repository browser and in the packages too.
 """
@@ -32,7 +32,7 @@ AppSwitch has these public Python interfaces. All of its other modules are inter
 | [`appswitch.testing`](#appswitchtesting) | start programs and inject faults from any Python program |
 | [`appswitch.client`](#appswitchclient) | read the state of a running switch through its [HTTP API](api.md) |
 
-This page is generated from the docstrings by `make python-reference`."""
+This page is generated from the docstrings by `make generate`."""
 
 _FIXTURES = "pytest finds these fixtures by itself when AppSwitch is installed in the same environment."
 

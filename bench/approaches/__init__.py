@@ -1,4 +1,4 @@
-"""`make bench-approaches`: one service under each approach to application identity in section 3 of the paper.
+"""`make bench WHAT=approaches`: one service under each approach to application identity in section 3 of the paper.
 
     __main__     lists the approaches and runs the experiments in order
     experiments  the measurements, which are the same for every approach

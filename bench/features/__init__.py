@@ -1,4 +1,4 @@
-"""Measures what single features cost. `make bench-NAME` runs the module of that name.
+"""Measures what single features cost. `make bench WHAT=NAME` runs the module of that name.
 
 These write a page in docs/:
 

@@ -1,4 +1,4 @@
-"""Measures a container's published port from inside a copy, and outside: `make bench-app-docker`.
+"""Measures a container's published port from inside a copy, and outside: `make bench WHAT=app-docker`.
 
 Both clients reach the same container. Outside, that is the port of the machine's loopback which the engine has chosen,
 so both pass the engine's own proxy.

@@ -1,4 +1,4 @@
-"""Measures what TCP_DEFER_ACCEPT costs a server of its rate of new connections: `make bench-deferring`.
+"""Measures what TCP_DEFER_ACCEPT costs a server of its rate of new connections: `make bench WHAT=deferring`.
 
 Each server runs with and without the option, and wrk loads the two in turn. They have separate switches. Under one,
 wrk would share a worker with only one of them, which matters more than the option.

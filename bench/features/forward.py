@@ -1,4 +1,4 @@
-"""Measures `appswitch forward` beside socat and `ssh -L`: `make bench-forward`, as root.
+"""Measures `appswitch forward` beside socat and `ssh -L`: `make bench WHAT=forward`, as root.
 
 Each route leads one port to nginx, and the next port to iperf3.
 

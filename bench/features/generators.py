@@ -1,4 +1,4 @@
-"""Measures a connection's cost under each generator (the mechanism that traps calls): `make bench-generators`.
+"""Measures a connection's cost under each generator (the mechanism that traps calls): `make bench WHAT=generators`.
 
 The client uses the row's generator. The server polls, and uses seccomp in all rows but the native one. The rows
 alternate, so that a change in the machine's load affects all of them. On one core the server may accept before the

@@ -1,4 +1,4 @@
-"""Measures how the number of policy rules affects a connect: `make bench-policy`. Only the last rule matches."""
+"""Measures how the number of policy rules affects a connect: `make bench WHAT=policy`. Only the last rule matches."""
 
 import sys
 import tempfile

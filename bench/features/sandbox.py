@@ -1,4 +1,4 @@
-"""Measures `run --sandbox` beside a native program and sandbox-runtime: `make bench-sandbox`, as root.
+"""Measures `run --sandbox` beside a native program and sandbox-runtime: `make bench WHAT=sandbox`, as root.
 
 The programs are an ordinary user's, under that user's switch. nginx and squid run in another network namespace, behind
 a bridge. The rows alternate, so that a change in the machine's load affects all of them.

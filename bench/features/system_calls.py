@@ -1,4 +1,4 @@
-"""Counts the workers' system calls for one new local connection from wrk to nginx: `make bench-system-calls`.
+"""Counts the workers' system calls for one new local connection from wrk to nginx: `make bench WHAT=system-calls`.
 
 The client and the server have different workers. The counts come from perf, which hardly slows the workers down.
 """

@@ -1,4 +1,4 @@
-"""States when, where and on which commit a page was produced, for `make compat` and `make suites`."""
+"""States when, where and on which commit a page was produced, for the checks that write compatibility.md."""
 
 import datetime
 

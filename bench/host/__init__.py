@@ -1,4 +1,4 @@
-"""Measures AppSwitch's overhead on one host. These are the cases of `make bench-host`, which bench/__main__.py lists.
+"""Measures AppSwitch's overhead on one host: `make bench WHAT=host`. bench/__main__.py lists these cases.
 
 Other benchmarks reuse the clients and servers of the first three.
 

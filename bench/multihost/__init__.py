@@ -1,4 +1,4 @@
-"""Measures AppSwitch across hosts, which are network namespaces. `make bench-NAME` runs a benchmark, as root.
+"""Measures AppSwitch across hosts, which are network namespaces. `make bench WHAT=NAME` runs a benchmark, as root.
 
 The benchmarks are:
 

@@ -1,4 +1,4 @@
-"""Benchmarks a cluster of five hosts for docs/results/performance.md: `make bench-cluster`.
+"""Benchmarks a cluster of five hosts for docs/results/performance.md: `make bench WHAT=cluster`.
 
 harness/page.py has the options. The hosts are network namespaces on a bridge (tests/support/hosts.py). This needs root
 and a C compiler. Native TCP is measured between the same two namespaces, alternating with AppSwitch.

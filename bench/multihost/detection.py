@@ -1,4 +1,4 @@
-"""`make bench-detection`: measures how soon five hosts notice that one of them has died, hangs, is slow or is cut off.
+"""`make bench WHAT=detection`: measures how soon five hosts notice that a host has died, hangs, is slow or is cut off.
 
 It writes a section of docs/results/performance.md.
 It uses the tests' hosts, which are network namespaces.

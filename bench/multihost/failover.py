@@ -1,4 +1,4 @@
-"""Measures what the chance to fail over costs a client's new connections: `make bench-failover`.
+"""Measures what the chance to fail over costs a client's new connections: `make bench WHAT=failover`.
 
 Each client connects to a service with one instance, and to one with two, on another host. The link has a delay
 (delay.py), because a connect that ends within its call never needs a placeholder. harness/page.py has the options.

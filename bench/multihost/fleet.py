@@ -1,4 +1,4 @@
-"""`make bench-fleet`: measures what ordinary events cost a cluster of 40 switches.
+"""`make bench WHAT=fleet`: measures what ordinary events cost a cluster of 40 switches.
 
 It writes a section of docs/results/performance.md.
 It uses the tests' hosts, which are network namespaces.

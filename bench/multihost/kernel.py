@@ -1,4 +1,4 @@
-"""`make bench-kernel`: compares the kernel (BPF) generator with native TCP, a bridge and the default generator.
+"""`make bench WHAT=kernel`: compares the kernel (BPF) generator with native TCP, a bridge and the default generator.
 
 It writes a section of docs/results/performance.md.
 It uses the tests' hosts.

@@ -1,4 +1,4 @@
-"""`make bench-secure`: compares a secure cluster with plain processes over its tunnel, over stunnel and unencrypted.
+"""`make bench WHAT=secure`: compares a secure cluster with plain processes over its tunnel, stunnel and clear TCP.
 
 It rewrites one section of docs/results/performance.md. It uses the tests' hosts, so tests/ must be on the path.
 

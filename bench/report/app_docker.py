@@ -31,7 +31,7 @@ An ordinary user runs a worktree with [its own Docker](../guides/docker.md). Two
 one from a plain terminal, and one from `app run`, whose data passes the copy's proxy as well as the engine's. A request
 is one byte each way, and iperf sends the stream.
 
-{made(run, "make bench-app-docker")}
+{made(run, "make bench WHAT=app-docker")}
 
 {table(["client", *CELLS], rows)}
 

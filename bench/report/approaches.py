@@ -63,7 +63,7 @@ Here nginx runs under each of them, and every cell is the result of an experimen
 
 {table(["", SHARED, IDENTIFIED, OUTAGE, COMMANDS, THROUGHPUT, RATE], rows)}
 
-{made(run, "make bench-approaches")}
+{made(run, "make bench WHAT=approaches")}
 
 ### Where AppSwitch loses
 

@@ -24,7 +24,7 @@ def markdown(run: Run) -> str:
     head = f"""
 ## Five hosts
 
-{made(run, "make bench-cluster")}
+{made(run, "make bench WHAT=cluster")}
 """
     sections = {
         "transaction": _connections,

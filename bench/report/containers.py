@@ -31,7 +31,7 @@ def files(run: Run) -> dict[str, str]:
 This section compares two containers on a Docker bridge network
 with two on the same network with `--runtime appswitch`. Each client calls
 its server by name, and TIME_WAIT is off. Processor time is that of the whole machine, for the same work.
-{made(run, "make bench-containers")}
+{made(run, "make bench WHAT=containers")}
 ### Throughput
 
 The plot shows the rate of iperf 2 for each size of its writes.

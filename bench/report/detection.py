@@ -59,7 +59,7 @@ def files(run: Run) -> dict[str, str]:
 The five hosts use the default `--timings lan`, and the time runs from the fault until all other hosts mark the host as
 failed, unless the row says otherwise. [Clusters](../guides/clusters.md#failures) describes the effect on programs.
 
-{made(run, "make bench-detection", runs(run.settings))}
+{made(run, "make bench WHAT=detection", runs(run.settings))}
 
 {table(["fault", "seconds"], times)}
 

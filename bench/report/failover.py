@@ -44,7 +44,7 @@ Each client makes a new, non-blocking connection for every request to nginx on a
 trip of {2 * ONE_WAY_US / 1000:g} ms. Python and PHP make one request at a time, and the others {CONNECTIONS}. The
 workers' processor time is that of the client's host, for one connection.
 
-{made(run, "make bench-failover")}
+{made(run, "make bench WHAT=failover")}
 
 {table(heads, [_row(run.results, client) for client in CLIENTS])}
 

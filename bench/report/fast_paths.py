@@ -70,7 +70,7 @@ measures one fast path on the workload that it exists for, so other programs gai
 are the processor time of the switches for one request, datagram or lookup. The gain of the fast path `launcher` is
 under [Starting a program](#starting-a-program).
 
-{made(run, "make bench-fast-paths")}
+{made(run, "make bench WHAT=fast-paths")}
 
 {table(heads, [_cells(run.results, name) for name in run.results.cells(RATE)])}
 

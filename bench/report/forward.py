@@ -31,7 +31,7 @@ An ordinary user runs [`appswitch forward`](../guides/migrating.md#forwarders), 
 iperf3 sends one stream, and wrk opens a connection for each request. The two machines are network namespaces, so all
 processes share the same cores.
 
-{made(run, "make bench-forward")}
+{made(run, "make bench WHAT=forward")}
 
 {tables}
 """

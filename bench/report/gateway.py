@@ -34,7 +34,7 @@ A client outside reaches iperf 2 and nginx on an inner host, through a gateway o
 thread. HAProxy forwards to plain servers, or to servers under AppSwitch with `--expose`. *Without the core* applies to
 the server's host, because a gateway never uses the compiled core.
 
-{made(run, "make bench-gateway")}
+{made(run, "make bench WHAT=gateway")}
 
 {table(["", *CELLS], speed)}
 

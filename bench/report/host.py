@@ -29,7 +29,7 @@ def markdown(run: Run) -> str:
     head = f"""
 ## TCP and the switch
 
-{made(run, "make bench-host")}
+{made(run, "make bench WHAT=host")}
 
 This section measures single operations on one host. The column *without the core* has
 {min(run.settings.rounds, REFERENCE_ROUNDS)} rounds.

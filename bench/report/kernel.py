@@ -26,7 +26,7 @@ def markdown(run: Run) -> str:
     text = f"""
 ## The kernel generator
 
-{made(run, "make bench-kernel")}
+{made(run, "make bench WHAT=kernel")}
 
 {table(["requests a second", KERNEL, *map(" ÷ ".join, _RATIOS)], rows)}
 

@@ -30,7 +30,7 @@ def files(run: Run) -> dict[str, str]:
 The load generator wrk keeps 16 requests in flight
 to nginx, through a ClusterIP Service. Pods under runc go through kube-proxy's iptables rules
 and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. The nodes are namespaces of one machine.
-{made(run, "make bench-kubernetes")}
+{made(run, "make bench WHAT=kubernetes")}
 {table(["1000 requests a second", *VARIANTS, "AppSwitch ÷ kube-proxy"], rows)}
 
 {gaps(results)}

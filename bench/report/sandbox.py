@@ -29,7 +29,7 @@ def markdown(run: Run) -> str:
 An ordinary user's program runs natively, in a [sandbox](../guides/sandbox.md), and under sandbox-runtime
 {run.machine[PEER]}.
 
-{made(run, "make bench-sandbox", run.settings.rounds * ROUNDS_FACTOR)}
+{made(run, "make bench WHAT=sandbox", run.settings.rounds * ROUNDS_FACTOR)}
 
 {table(["milliseconds", *VARIANTS], rows)}
 

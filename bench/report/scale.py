@@ -128,8 +128,8 @@ simulated, and a datagram takes 0.2 to 2 ms. For comparison, the plot has the pu
 tool for cluster membership, which gives the time until 99.99 % of the hosts have a change. It also shows what
 idle hosts would send if they exchanged their whole state, as Serf does, instead of comparing hashes of it.
 
-Simulated on {run.date} by `make sim`{duration(run.seconds)}: {version(run.machine)}. All randomness is seeded, so
-another run gives the same figures, except for processor time.
+Simulated on {run.date} by `make bench WHAT=scale`{duration(run.seconds)}: {version(run.machine)}.
+All randomness is seeded, so another run gives the same figures, except for processor time.
 
 {machine(run.machine)}
 

@@ -38,7 +38,7 @@ def markdown(run: Run) -> str:
     section = f"""
 ## Encryption
 
-{made(run, "make bench-secure")}
+{made(run, "make bench WHAT=secure")}
 
 {table(head, [_row(run.results, variant) for variant in VARIANTS])}
 

@@ -37,6 +37,6 @@ A host that starts must check the rows of all other hosts, and the *ledger*, whi
 addresses. With {HOSTS:,} hosts, the ledger has {figure(median(LEDGER_SIZE), 0)} kB, and the checks take {start:.1f} s.
 These figures are the processor time of the real code.
 
-{made(run, "make sim-signing")}
+{made(run, "make bench WHAT=signing")}
 """
     return replace_section(page, HEADING, reflow(section), NEXT_HEADING)

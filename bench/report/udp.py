@@ -29,7 +29,7 @@ def markdown(run: Run) -> str:
     text = f"""
 ## UDP
 
-{made(run, "make bench-udp")}
+{made(run, "make bench WHAT=udp")}
 
 Under *AppSwitch*, the kernel carries established conversations, as it does for
 [root's programs](../reference/addresses.md#udp). *By the relay*, a process of the switch carries each datagram, as it

@@ -1,4 +1,4 @@
-"""`make sim-signing`: measures what signatures and the ledger cost a secure cluster, for docs/results/scale.md.
+"""`make bench WHAT=signing`: measures what signatures and the ledger cost a secure cluster, for docs/results/scale.md.
 
 It times the real code, with the simulator's rows and label, so tests/ must be on the path.
 """

@@ -181,7 +181,9 @@ def find(program: str) -> str | None:
     package = PACKAGES.get(program, program)
     if package in left_out():
         return None
-    pytest.fail(f"{program} is not installed: run `make test-all`, or apt-get install {package}", pytrace=False)
+    pytest.fail(
+        f"{program} is not installed: run `make packages-for-tests`, or apt-get install {package}", pytrace=False
+    )
 
 
 def need(program: str) -> str:

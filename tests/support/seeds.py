@@ -1,6 +1,6 @@
 """Chooses the seed of a test that draws its steps, and prints it before the first one.
 
-`make soak` does not capture output, so the seed is in the log even if the run is cut short.
+`make check WHAT=soak` does not capture output, so the seed is in the log even if the run is cut short.
 """
 
 import random

@@ -47,7 +47,7 @@ def passes(name: str, script: str) -> bool:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser("make kernels", description=__doc__)
+    parser = argparse.ArgumentParser("make check WHAT=kernels", description=__doc__)
     parser.add_argument("--machine", action="append", choices=MACHINES, help="only this one (repeatable)")
     parser.add_argument("--part", action="append", choices=PARTS, help="only these tests (repeatable)")
     parser.add_argument("--script", help="shell commands to run in the checkout instead")

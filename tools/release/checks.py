@@ -29,30 +29,38 @@ PERIODIC = "periodic"
 
 @dataclass(frozen=True)
 class Check:
-    """A target of the Makefile, or the part of it that `variables` select.
+    """A job of `make check`, or the part of it that `variables` select.
 
     A parallel check may run beside other parallel ones. It needs at most one core, and rebuilds nothing that they use.
     A periodic check is not part of the gate.
     """
 
-    target: str
+    job: str
     part: str = ""
     variables: Mapping[str, str] = field(default_factory=dict)
     is_parallel: bool = False
     is_periodic: bool = False
+    target: str = ""
+    """The target of the Makefile that runs in place of `make check`, if any."""
 
     @property
     def name(self) -> str:
-        return f"{self.target}/{self.part}" if self.part else self.target
+        return f"{self.job}/{self.part}" if self.part else self.job
 
     @property
     def command(self) -> list[str]:
-        return ["make", self.target, *(f"{name}={value}" for name, value in self.variables.items())]
+        goal = [self.target] if self.target else ["check", f"WHAT={self.job}"]
+        return ["make", *goal, *(f"{name}={value}" for name, value in self.variables.items())]
+
+
+def makefiles() -> str:
+    """Return the text of the Makefile, and of the files that it includes."""
+    return "\n".join(file.read_text() for file in (CHECKOUT / "Makefile", *CHECKOUT.glob("tools/make/*.mk")))
 
 
 def make_variables() -> dict[str, str]:
     """Return the defaults of the Makefile's variables that the environment can override."""
-    text = (CHECKOUT / "Makefile").read_text().replace("\\\n", " ")
+    text = makefiles().replace("\\\n", " ")
     return dict(re.findall(r"(?m)^(\w+) \?=(.*)", text))
 
 
@@ -63,25 +71,27 @@ def all_checks() -> list[Check]:
     gate = [
         Check("demo-cluster"),
         soak_checks.pop(_UPGRADE_UNDER_LOAD),
-        Check("compat", "quick", {"COMPAT_ARGS": "--quick"}),
-        Check("test-no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}),
-        Check("test-packages"),
+        Check("compat", "quick", {"CHECK_ARGS": "--quick"}),
+        Check(
+            "no-core", "rest", {"NO_CORE_TESTS": "other_mode or same_without_core or extended"}, target="test-no-core"
+        ),
+        Check("packages"),
         *(_settings_check(settings, SETTINGS_TIERS="not extended") for settings in _COMBINED_SETTINGS),
-        Check("test-extended"),
+        Check("extended"),
     ]
     periodic = [
         Check("compat", "full"),
-        Check("test-tools"),
-        Check("test-other-modes"),
+        Check("tools"),
+        Check("other-modes"),
         *map(_settings_check, defaults["SETTINGS"].split()),
-        *map(Check, ("test-agents", "test-starter", "test-app-docker")),
-        *map(Check, ("test-compose", "test-kubernetes", "test-nomad")),
+        *map(Check, ("agents", "starter", "app-docker")),
+        *map(Check, ("compose", "kubernetes", "nomad")),
         *(
-            Check(target, suite, {"ENGINE_SUITES": suite})
-            for target in ("test-new-docker", "test-new-podman")
+            Check(job, suite, {"ENGINE_SUITES": suite})
+            for job in ("new-docker", "new-podman")
             for suite in defaults["ENGINE_SUITES"].split()
         ),
-        *map(Check, ("suites", "suites-projects", "reloads", "test-distro")),
+        *map(Check, ("suites", "suites-projects", "reloads", "distro")),
         *(_kernel_check(machine, part) for part in PARTS for machine in MACHINES),
         Check("fuzz", is_parallel=True),
         *soak_checks.values(),
@@ -93,11 +103,11 @@ def all_checks() -> list[Check]:
 
 
 def _settings_check(settings: str, **variables: str) -> Check:
-    return Check("test-settings", settings, {"SETTINGS": settings, **variables})
+    return Check("settings", settings, {"SETTINGS": settings, **variables})
 
 
 def _kernel_check(machine: str, part: str) -> Check:
-    variables = {"KERNELS_ARGS": f"--machine {machine} --part {part}"}
+    variables = {"CHECK_ARGS": f"--machine {machine} --part {part}"}
     return Check("kernels", f"{machine}/{part}", variables, is_parallel=True)
 
 

@@ -1,1 +1,1 @@
-"""`make suites`: runs CPython's network tests natively and under AppSwitch, and compares each test's outcomes."""
+"""`make check WHAT=suites`: runs CPython's network tests natively and under AppSwitch, and compares the outcomes."""

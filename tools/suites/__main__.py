@@ -93,7 +93,7 @@ def _compare(
 
 def _report(judged: Sequence[Judged], natively: dict[tuple[str, str], Outcomes], options: argparse.Namespace) -> int:
     version = subprocess.run([modules.PYTHON, "-VV"], check=True, capture_output=True, text=True).stdout
-    facts = {"python": " ".join(version.split()[:2]) + " (Debian)", "origin": origin("make suites")}
+    facts = {"python": " ".join(version.split()[:2]) + " (Debian)", "origin": origin("make check WHAT=suites")}
     if options.output:
         page.write(options.output, report.HEADING, report.markdown(judged, natively, facts))
     return page.summarize(judged)

@@ -108,7 +108,7 @@ FEATURES = {
         fix="run the switch and its programs as root with CAP_BPF and CAP_NET_ADMIN, on Linux 6.6 or later",
     ),
 }
-#: The features that exist only for speed. `make bench-fast-paths` measures what each of them gains.
+#: The features that exist only for speed. `make bench WHAT=fast-paths` measures what each of them gains.
 FAST_PATHS = (
     CORE,
     CACHED_CHECKS,

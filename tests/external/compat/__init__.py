@@ -1,1 +1,1 @@
-"""Real programs through every transport: `make compat` runs them all and writes docs/results/compatibility.md."""
+"""Real programs through every transport: `make check WHAT=compat` writes docs/results/compatibility.md."""

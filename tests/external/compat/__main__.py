@@ -47,7 +47,9 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="fewer connections, and fewer runs of a situation")
     options = parser.parse_args()
     if os.geteuid() != 0 and not options.report:
-        sys.exit("make compat is for root: it makes network namespaces, and some servers are started by root only")
+        sys.exit(
+            "make check WHAT=compat is for root: it makes network namespaces, and some servers are started by root only"
+        )
     page = BUILD / PUBLISHED.name if options.words or options.lane or options.quick else PUBLISHED
     page.parent.mkdir(parents=True, exist_ok=True)
     page.write_text(PUBLISHED.read_text())
@@ -70,7 +72,7 @@ def _run_systems(options: argparse.Namespace, page: Path) -> bool:
     if lacking := systems_survey.install(chosen, BUILD / "systems"):
         print(f"The systems were not tried, because these could not be installed: {', '.join(lacking)}")
         return False
-    started = origin("make compat COMPAT_ARGS=--systems")
+    started = origin("make check WHAT=compat CHECK_ARGS=--systems")
     outcomes = [systems_survey.survey(system, BUILD / "systems") for system in chosen]
     text = systems_report.markdown(outcomes, started)
     page.write_text(replace_section(page.read_text(), systems_report.HEADING, text, before="## CPython"))
@@ -84,7 +86,7 @@ def _run_situations(options: argparse.Namespace, page: Path) -> bool:
     if lacking := install(packages, BUILD):
         print(f"The situations were not tried, because these could not be installed: {', '.join(sorted(lacking))}")
         return False
-    started = origin(f"make compat COMPAT_ARGS='--situations{' --quick' if options.quick else ''}'")
+    started = origin(f"make check WHAT=compat CHECK_ARGS='--situations{' --quick' if options.quick else ''}'")
     outcomes = survey(chosen, BUILD, 2 * options.jobs, quick=options.quick)  # half of the stages mostly wait
     heading, _, text = situations_report.markdown(outcomes, versions(packages, BUILD), started).partition("\n")
     page.write_text(replace_section(page.read_text(), heading, text, before="## CPython"))
@@ -100,7 +102,7 @@ def _run_cases(options: argparse.Namespace, page: Path) -> bool:
     known = {(program.name, case.name) for program in programs for case in program.cases}
     results_file = BUILD / f"results-{commit()}{'-quick' if options.quick else ''}.json"
     if options.report and not results_file.exists():
-        sys.exit("nothing has been run on this commit: run make compat without --report first")
+        sys.exit("nothing has been run on this commit: run make check WHAT=compat without --report first")
     saved = {key: result for key, result in load(results_file).items() if key[:2] in known}
     cases = [case for program in programs for case in program.cases]
     chosen = [case for case in cases if _matches(f"{case.program.name} {case.name}", options.words)]
@@ -117,7 +119,9 @@ def _run_cases(options: argparse.Namespace, page: Path) -> bool:
                 save(results_file, saved)
     everything = [package for program in programs for case in program.cases for package in case.all_packages]
     found = versions(everything, BUILD)
-    page.write_text(with_section(page.read_text(), report.markdown(programs, saved, found, origin("make compat"))))
+    page.write_text(
+        with_section(page.read_text(), report.markdown(programs, saved, found, origin("make check WHAT=compat")))
+    )
     explained = {(program.name, case.name) for program in programs for case in program.cases if case.remark}
     wrong = [
         row

@@ -16,7 +16,7 @@ CALLS = "1000"
 
 
 def test_no_call_of_grpc_is_trapped(tmp_path: Path) -> None:
-    """`make compat` tries the other transports."""
+    """`make check WHAT=compat` tries the other transports."""
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")
     with LANES["one host"](lambda person: installed_command()) as place:

@@ -1,4 +1,4 @@
-"""Some of the cases of `make compat`, with less effort: a case a lane, so that each transport has several."""
+"""Some cases of `make check WHAT=compat`, with less effort: a case a lane, so that each transport has several."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""One real program in each situation of `make compat`, and the rules by which its report judges them."""
+"""One real program in each situation of `make check WHAT=compat`, and the rules by which its report judges them."""
 
 from pathlib import Path
 

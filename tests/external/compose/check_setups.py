@@ -1,4 +1,4 @@
-"""The same Compose files with runc and with AppSwitch as Docker's default runtime: `make test-compose`."""
+"""The same Compose files with runc and with AppSwitch as Docker's default runtime: `make check WHAT=compose`."""
 
 import difflib
 import os
@@ -37,7 +37,7 @@ def prepare(machine: Machine, runtime: str, compose: str) -> None:
 def machines() -> Iterator[list[Machine]]:
     """One for each of RUNTIMES."""
     compose = shutil.which("docker-compose", path=os.environ.get("COMPOSE_DIR", ""))
-    assert compose, "docker-compose is not found in COMPOSE_DIR: run `make test-compose`"
+    assert compose, "docker-compose is not found in COMPOSE_DIR: run `make check WHAT=compose`"
     assert os.geteuid() == 0, "Docker needs root"
     build_runtime.build()
     with ExitStack() as stack:

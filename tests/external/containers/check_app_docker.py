@@ -1,4 +1,4 @@
-"""`app up --docker` with the newest engine and clients: `make test-app-docker`."""
+"""`app up --docker` with the newest engine and clients: `make check WHAT=app-docker`."""
 
 import os
 import re

@@ -1,4 +1,4 @@
-"""What needs Docker 24 or later: `make test-new-docker`."""
+"""What needs Docker 24 or later: `make check WHAT=new-docker`."""
 
 from external.containers import dockerd, images
 from external.containers.dockerd import HTTPD, PLAIN, RUN

@@ -1,4 +1,7 @@
-"""Docker with crun behind the runtime. Not for `make test-new-docker`: Debian 12's crun refuses newer OCI versions."""
+"""Docker with crun behind the runtime.
+
+`make check WHAT=new-docker` leaves it out, because Debian 12's crun refuses newer OCI versions.
+"""
 
 import pytest
 

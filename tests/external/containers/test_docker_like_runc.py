@@ -1,4 +1,4 @@
-"""What a container without keys notices of its user-defined network. `make test-compose` compares much more."""
+"""What a container without keys notices of its user-defined network. `make check WHAT=compose` compares much more."""
 
 import json
 

@@ -1,4 +1,7 @@
-"""A container, its execs and the containers that join it are one network. `make test-compose` compares it with runc."""
+"""A container, its execs and the containers that join it are one network.
+
+`make check WHAT=compose` compares that with runc.
+"""
 
 import subprocess
 import sys

@@ -1,4 +1,7 @@
-"""A link that is down and the host's firewall hold between containers. `make test-compose` compares that with runc."""
+"""A link that is down and the host's firewall hold between containers.
+
+`make check WHAT=compose` compares that with runc.
+"""
 
 import json
 

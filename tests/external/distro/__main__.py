@@ -1,4 +1,4 @@
-"""Keep the machine of `make test-distro` running, or run a command in it (as root)."""
+"""Keep the machine of `make check WHAT=distro` running, or run a command in it (as root)."""
 
 import argparse
 import contextlib

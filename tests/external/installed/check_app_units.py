@@ -1,4 +1,4 @@
-"""The units of `appswitch app export systemd` under a real systemd: `make test-packages`."""
+"""The units of `appswitch app export systemd` under a real systemd: `make check WHAT=packages`."""
 
 import json
 import shlex

@@ -1,4 +1,4 @@
-"""The commands of docs/guides/deploying.md, on three systems with systemd and under load: `make test-packages`."""
+"""The commands of docs/guides/deploying.md, on three systems with systemd, under load: `make check WHAT=packages`."""
 
 import json
 import re

@@ -1,4 +1,4 @@
-"""The packages in dist/: `make test-packages`."""
+"""The packages in dist/: `make check WHAT=packages`."""
 
 import json
 import re

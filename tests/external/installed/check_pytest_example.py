@@ -1,4 +1,4 @@
-"""An ordinary user installs the wheel into a project's environment, and runs examples/faults: `make test-example`."""
+"""An ordinary user installs the wheel into a project, and runs examples/faults: `make check WHAT=example`."""
 
 import os
 import shutil

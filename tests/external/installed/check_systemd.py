@@ -1,4 +1,4 @@
-"""The deb under a real systemd, which is process 1 of namespaces: `make test-packages`."""
+"""The deb under a real systemd, which is process 1 of namespaces: `make check WHAT=packages`."""
 
 import json
 import shlex

@@ -1,4 +1,4 @@
-"""An ordinary user installs AppSwitch with the README's line for uv or pipx: `make test-packages`.
+"""An ordinary user installs AppSwitch with the README's line for uv or pipx: `make check WHAT=packages`.
 
 The source is a wheel, or a clone of the last commit. It is deleted before the command runs.
 """

@@ -1,4 +1,4 @@
-"""Removing the deb, and the checklist of docs/installing.md, under a real systemd: `make test-packages`."""
+"""Removing the deb, and the checklist of docs/installing.md, under a real systemd: `make check WHAT=packages`."""
 
 import shlex
 from collections.abc import Iterator

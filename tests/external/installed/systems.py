@@ -31,7 +31,7 @@ _ENVIRONMENT = {"PATH": PATH, "LANG": "C.UTF-8", "HOME": "/root", "DEBIAN_FRONTE
 
 def package(suffix: str) -> Path:
     found = list(DIST.glob(f"*.{suffix}"))
-    assert len(found) == 1, "run `make test-packages`"
+    assert len(found) == 1, "run `make check WHAT=packages`"
     return found[0]
 
 

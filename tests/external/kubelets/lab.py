@@ -66,7 +66,7 @@ _KUBELET = {
 class Lab:
     def __init__(self, count: int = 2) -> None:
         assert os.geteuid() == 0, "kubelets need root: run this with sudo"
-        assert IMAGE.exists(), "the image is not built: run `make test-kubernetes`"
+        assert IMAGE.exists(), "the image is not built: run `make check WHAT=kubernetes`"
         self.folder = Path(tempfile.mkdtemp(prefix="as-k8s-", dir="/tmp"))
         self.folder.chmod(0o755)
         self.control = Node(self.folder / "control")

@@ -1,4 +1,4 @@
-"""The jobs of docs/guides/nomad.md under a real Nomad: `make test-nomad`."""
+"""The jobs of docs/guides/nomad.md under a real Nomad: `make check WHAT=nomad`."""
 
 import os
 import re
@@ -56,7 +56,7 @@ plugin "raw_exec" {
 @pytest.fixture(scope="module")
 def machine() -> Iterator[Machine]:
     nomad = shutil.which("nomad", path=os.environ.get("NOMAD_DIR"))
-    assert nomad, "nomad is not found: run `make test-nomad`"
+    assert nomad, "nomad is not found: run `make check WHAT=nomad`"
     assert os.geteuid() == 0, "Nomad needs root"
     build_runtime.build()
     with ConfinedMachine() as made:

@@ -1,4 +1,4 @@
-"""The README's animated picture shows a real run of its first example. `make pictures` records it again."""
+"""The README's animated picture shows a real run of its first example. `make generate WHAT=pictures` renews it."""
 
 import os
 import re
@@ -36,4 +36,4 @@ def test_the_picture_shows_what_the_first_example_prints(follow: Callable[[list[
     assert "Hello from web" in screen(picture)
     if folder := os.environ.get("PICTURES"):
         (Path(folder) / PICTURE.name).write_text(picture)
-    assert screen(PICTURE.read_text()) == screen(picture), "run `make pictures`"
+    assert screen(PICTURE.read_text()) == screen(picture), "run `make generate WHAT=pictures`"

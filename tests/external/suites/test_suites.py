@@ -1,4 +1,4 @@
-"""A quick part of CPython's own network tests, natively and under the switch; `make suites` runs all of them."""
+"""A quick part of CPython's own network tests, natively and under the switch; `make check WHAT=suites` runs all."""
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor

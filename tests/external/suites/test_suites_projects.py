@@ -1,4 +1,4 @@
-"""The machinery of `make suites-projects`, with small commands in place of the projects' tests."""
+"""The machinery of `make check WHAT=suites-projects`, with small commands in place of the projects' tests."""
 
 import json
 import subprocess

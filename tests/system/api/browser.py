@@ -80,7 +80,7 @@ class Browser:
         return [entry["message"] for entry in self.driver.get_log("browser") if entry["level"] == "SEVERE"]
 
     def picture(self, name: str) -> None:
-        """Save what it shows, if PICTURES names a folder (`make pictures`)."""
+        """Save what it shows, if PICTURES names a folder (`make generate WHAT=pictures`)."""
         if folder := os.environ.get("PICTURES"):
             Path(folder, f"{name}.png").write_bytes(self.screenshot())
 

@@ -1,4 +1,7 @@
-"""The map in a real browser. `make pictures` runs these for the pictures in docs/images, and prints the times."""
+"""The map in a real browser.
+
+`make generate WHAT=pictures` runs these tests for the pictures in docs/images, and prints the times.
+"""
 
 import json
 import random

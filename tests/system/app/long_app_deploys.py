@@ -1,4 +1,4 @@
-"""Twenty deploys in a row and each kind of bad release fail no request. `make soak` runs this."""
+"""Twenty deploys in a row and each kind of bad release fail no request. `make check WHAT=soak` runs this."""
 
 import pytest
 

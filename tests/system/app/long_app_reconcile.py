@@ -1,4 +1,4 @@
-"""The rarer cases of test_app_reconcile.py, which `make soak` runs."""
+"""The rarer cases of test_app_reconcile.py, which `make check WHAT=soak` runs."""
 
 import shutil
 

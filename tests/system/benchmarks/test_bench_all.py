@@ -1,4 +1,4 @@
-"""`make bench-all` runs every step on one commit, and reports the steps that failed."""
+"""`make bench WHAT=all` runs every step on one commit, and reports the steps that failed."""
 
 import re
 import subprocess
@@ -9,8 +9,9 @@ import pytest
 
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
-from bench.all import TARGETS, run_all
-from bench.harness import machine, page
+from bench.all import BENCHMARKS, CHECKS, run_all
+from bench.harness import machine
+from release.checks import makefiles
 
 pytestmark = pytest.mark.tooling
 
@@ -21,15 +22,15 @@ def test_a_failed_or_hanging_step_does_not_stop_the_others(tmp_path: Path, capsy
     output = capsys.readouterr().out
     summary = re.findall(r"(?m)^(\w+) +[\d.]+ min  ([^:\n]+)", output)[-3:]
     assert summary == [("fails", "FAILED (exit code 3)"), ("hangs", "FAILED (time limit)"), ("works", "ok")]
-    assert output.endswith("make -k fails hangs\n")
+    assert output.endswith("steps:\nsh -c 'echo why >&2; exit 3'\nsleep inf\n")
     assert (tmp_path / "fails.log").read_text() == "why\n"
     assert run_all({"works": ["true"]}, tmp_path) == 0
 
 
-def test_every_target_that_writes_measurements_is_a_step() -> None:
-    pattern = r"(?m)^#.*; writes (?:a section of )?docs/.*\n(?:#.*\n)*([a-z-]+):"
-    rules = (page.ROOT / "Makefile").read_text() + (page.ROOT / "bench/targets.mk").read_text()
-    assert sorted(re.findall(pattern, rules)) == sorted(TARGETS)
+def test_every_job_that_writes_measurements_is_a_step() -> None:
+    benchmarks = re.findall(r"(?m)^## .*(?<!only prints)\nbench\.([a-z-]+):", makefiles())
+    assert sorted(benchmarks) == sorted(["all", *BENCHMARKS])
+    assert sorted(re.findall(r"(?m)^## .*; writes .*\ncheck\.([a-z-]+):", makefiles())) == sorted(CHECKS)
 
 
 def test_rewritten_pages_do_not_make_the_commit_dirty(tmp_path: Path) -> None:

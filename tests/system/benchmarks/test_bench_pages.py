@@ -180,7 +180,7 @@ def test_the_host_page_has_medians_ranges_and_ratios() -> None:
     assert row(text, CELL)[:4] == cells
     assert row(text, "blocking server, one core")[:3] == ["100", "250", "2.50"]
     assert row(text, "nginx as a proxy, only clients keep connections")[3] == "1.50"
-    for words in ("AppSwitch 9.8.7", "2000-01-02", "`make bench-host`"):
+    for words in ("AppSwitch 9.8.7", "2000-01-02", "`make bench WHAT=host`"):
         assert words in text
     assert "idle switch" not in text, "a case that was not run has no section"
 
@@ -241,7 +241,7 @@ def test_the_detection_page_has_a_row_for_each_case() -> None:
     text = detection.PAGE.write(run)["performance.md"]
     assert row(text, "a host is killed") == ["5.0 (4.0 to 6.0)"]
     assert row(text, "all hosts lose") == ["2", "not measured"]
-    assert "`make bench-detection`" in text
+    assert "`make bench WHAT=detection`" in text
 
 
 def test_udp_s_page() -> None:

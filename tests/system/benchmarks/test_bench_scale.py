@@ -1,4 +1,4 @@
-"""`make sim` with clusters so small that it takes a moment."""
+"""`make bench WHAT=scale` with clusters so small that it takes a moment."""
 
 import multiprocessing
 import sys

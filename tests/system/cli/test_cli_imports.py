@@ -91,7 +91,7 @@ def test_a_lazy_command_imports_nothing_while_it_follows_a_link_as_its_owner(pub
 
 
 def test_the_catalog_describes_each_command():
-    assert Path(catalog.PATH).read_text() == cli_reference.catalog_text(), "run `make cli-reference`"
+    assert Path(catalog.PATH).read_text() == cli_reference.catalog_text(), "run `make generate`"
     for topic in help.topics(COMMANDS):
         name, *rest = topic.name.split()
         assert help.help_text(catalog.describe(name).help_topic(rest)) == help.help_text(topic)

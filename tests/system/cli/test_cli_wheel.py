@@ -1,4 +1,7 @@
-"""A wheel has the compiled launcher, and the installed command uses it. `make test-packages` tries uv and pipx."""
+"""A wheel has the compiled launcher, and the installed command uses it.
+
+`make check WHAT=packages` tries uv and pipx.
+"""
 
 import os
 import shutil

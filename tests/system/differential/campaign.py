@@ -1,4 +1,4 @@
-"""As many random programs as are asked for: `make differential DIFF_EXAMPLES=10000`.
+"""As many random programs as are asked for: `make check WHAT=differential DIFF_EXAMPLES=10000`.
 
 They are drawn anew from DIFF_SEED on, in batches with a seed each; DIFF_PROGRAM plays one again.
 """

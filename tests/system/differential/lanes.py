@@ -91,7 +91,7 @@ class Difference:
             native, here = ((items[index : index + 1] or ["(ended)"])[0] for items in (self.natively, self.here))
             lines.append(f"  {index:2} {told(step)} → {native}" + (f"   BUT HERE {here}" if native != here else ""))
         text = json.dumps(self.program[: self.at + 1])
-        return "\n".join([*lines, f"To play it again: make differential DIFF_PROGRAM='{text}'"])
+        return "\n".join([*lines, f"To play it again: make check WHAT=differential DIFF_PROGRAM='{text}'"])
 
 
 class Lanes:

@@ -1,6 +1,6 @@
 """Planned operations, in random order, lose no request of a gateway's clients, and no message of a client that is gone.
 
-`make soak` runs this with 100,000 requests (--requests), and prints what it has seen.
+`make check WHAT=soak` runs this with 100,000 requests (--requests), and prints what it has seen.
 """
 
 import itertools

@@ -1,6 +1,7 @@
 """Ages a cluster by a month: no reply is wrong, and the memory and descriptors of every process level off.
 
-`make soak SOAK_ARGS="-k ageing"` runs this file. `--exchanges N` scales it, and `--release` ages the previous release.
+`make check WHAT=soak PYTEST_ARGS="-k ageing"` runs this file. `--exchanges N` scales it,
+and `--release` ages the previous release.
 With fewer exchanges, down to 50,000, the relay's largest tables shrink in proportion, so that they still fill.
 """
 

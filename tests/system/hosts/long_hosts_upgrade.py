@@ -1,4 +1,4 @@
-"""A loaded cluster of the previous release is upgraded host by host. `make soak` runs this file."""
+"""A loaded cluster of the previous release is upgraded host by host. `make check WHAT=soak` runs this file."""
 
 from collections import Counter
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Web, App and DB, on one host and on three, from the same file: what `make demo-cluster` shows."""
+"""Web, App and DB, on one host and on three, from the same file: what `make check WHAT=demo-cluster` shows."""
 
 import shutil
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,4 @@
-"""The kernel generator on one host. `make kernels` runs this file, too."""
+"""The kernel generator on one host. `make check WHAT=kernels` runs this file, too."""
 
 import os
 import re

@@ -1,4 +1,7 @@
-"""A denied signal is reported. The kernel's refusal is imitated here, and `make test-distro` tries AppArmor's own."""
+"""A denied signal is reported.
+
+The kernel's refusal is imitated here, and `make check WHAT=distro` tries AppArmor's own.
+"""
 
 import errno
 import signal

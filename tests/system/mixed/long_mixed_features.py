@@ -1,4 +1,4 @@
-"""Plays random histories of features and failures. `make soak` runs this file.
+"""Plays random histories of features and failures. `make check WHAT=soak` runs this file.
 
 `--seed N` draws one history again, and `--histories K` the K from there. `--replay=FILE` plays a printed one.
 """

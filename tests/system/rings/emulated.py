@@ -1,4 +1,7 @@
-"""`kernel.io_uring_disabled` applies to the program. It is a global setting, so only `make kernels` runs this."""
+"""`kernel.io_uring_disabled` applies to the program.
+
+It is a global setting, so only `make check WHAT=kernels` runs this file.
+"""
 
 import socket
 from contextlib import closing

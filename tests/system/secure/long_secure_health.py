@@ -1,4 +1,7 @@
-"""Breaks each process of a member in each way. `make soak` runs this file, and test_secure_health.py has a sample."""
+"""Breaks each process of a member in each way.
+
+`make check WHAT=soak` runs this file, and test_secure_health.py has a sample.
+"""
 
 import pytest
 

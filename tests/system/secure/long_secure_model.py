@@ -1,4 +1,7 @@
-"""Random sequences of the model in cluster_model.py. `make soak` runs this file, and `--seed N` repeats a sequence."""
+"""Random sequences of the model in cluster_model.py.
+
+`make check WHAT=soak` runs this file, and `--seed N` repeats a sequence.
+"""
 
 import random
 

@@ -1,4 +1,4 @@
-"""A tunnel is up exactly when data passes, and says why it is not. `make soak` runs this file."""
+"""A tunnel is up exactly when data passes, and says why it is not. `make check WHAT=soak` runs this file."""
 
 import os
 import signal

@@ -1,6 +1,6 @@
 """Whichever process of the switch is killed, and whenever: nothing that programs may rely on is lost.
 
-`make soak` runs this with a thousand kills (--kills), and prints what it has seen.
+`make check WHAT=soak` runs this with a thousand kills (--kills), and prints what it has seen.
 """
 
 import os

@@ -1,6 +1,6 @@
 """The keeper and the supervisor restart each other without growing, and a crash loop ends in an error.
 
-`make soak` runs the test of memory with 1,000 restarts (--restarts).
+`make check WHAT=soak` runs the test of memory with 1,000 restarts (--restarts).
 """
 
 import os

@@ -9,6 +9,7 @@ from pathlib import Path
 import cli_reference
 import pytest
 import python_reference
+from release.checks import makefiles
 
 ROOT = Path(__file__).parents[3]
 DOCS = sorted((ROOT / "docs").rglob("*.md"))
@@ -57,6 +58,7 @@ def test_pages_that_the_code_names_exist() -> None:
     folders = ("src", "native", "tests", "tools", "bench", "packaging", "examples")
     paths = [path for folder in folders for path in (ROOT / folder).rglob("*") if path.suffix in _SOURCE_SUFFIXES]
     paths += [ROOT / name for name in ("Makefile", "pyproject.toml", "ARCHITECTURE.md", "CONTRIBUTING.md")]
+    paths += ROOT.glob("tools/make/*.mk")
     stale = []
     for path in paths:
         if path.is_file() and path != Path(__file__):
@@ -90,20 +92,23 @@ def test_the_navigation_has_every_page_once() -> None:
 
 @pytest.mark.slow
 def test_the_python_reference_is_current() -> None:
-    assert python_reference.PAGE.read_text() == python_reference.text(), "run `make python-reference`"
+    assert python_reference.PAGE.read_text() == python_reference.text(), "run `make generate`"
 
 
 @pytest.mark.slow
 def test_the_command_reference_is_current() -> None:
-    assert cli_reference.PAGE.read_text() == cli_reference.text(), "run `make cli-reference`"
+    assert cli_reference.PAGE.read_text() == cli_reference.text(), "run `make generate`"
 
 
 @pytest.mark.slow
 def test_make_help_fits_one_screen_and_every_named_target_exists() -> None:
     text = subprocess.check_output(["make", "--no-print-directory", "help"], cwd=ROOT, text=True)
     assert len(text.splitlines()) < 24
-    named = {name for names in re.findall(r" make ([a-z-]+(?: \| [a-z-]+)*)", text) for name in names.split(" | ")}
-    for page in [*ROOT.glob("*.md"), *DOCS]:
-        named.update(re.findall(r"(?m)(?:`|^ {4})make ([a-z][a-z-]*)", page.read_text()))
-    rules = (ROOT / "Makefile").read_text() + (ROOT / "bench/targets.mk").read_text()
-    assert named - set(re.findall(r"(?m)^([a-z-]+):", rules)) == set()
+    assert max(map(len, text.splitlines())) <= 80
+    targets = set(re.findall(r"(?m)^([a-z-]+):", makefiles()))
+    assert targets - set(re.findall(r" make ([a-z-]+)", text)) == {"help", "packages-for-tests"}
+    named = set()
+    for page in [text, *(path.read_text() for path in (*ROOT.glob("*.md"), ROOT / "native/README.md", *DOCS))]:
+        for target, job in re.findall(r"(?m)(?:`|^ {4,}|^\w+ {3,})make ([a-z][a-z-]*)(?:\s+WHAT=([a-z-]+))?", page):
+            named.add(target if job in ("", "help") else f"{target}.{job}")
+    assert named - set(re.findall(r"(?m)^([a-z.-]+):", makefiles())) == set()

@@ -14,10 +14,10 @@ CHECKOUT = Path(__file__).parents[3]
 NEEDED = (
     ".python-version",
     "Makefile",
-    "bench/targets.mk",
     "pyproject.toml",
     "tools/debian-packages.sh",
     "tools/venv.sh",
+    *(file.relative_to(CHECKOUT) for file in CHECKOUT.glob("tools/make/*.mk")),
 )
 #: Makes a virtual environment that is a link to itself, and installs nothing; locked versions may be gone.
 INTERPRETER = f"""#!/bin/sh
@@ -127,7 +127,7 @@ def test_the_forms_of_naming_an_interpreter(checkout: Path, form: str) -> None:
 def test_the_tools_for_development_come_when_they_are_needed(checkout: Path) -> None:
     make(checkout, checkout.parent / "one/python3")
     for _ in range(2):
-        make(checkout, "", target="dev")
+        make(checkout, "", target="step.dev")
     project, tools = (checkout / "asked").read_text().splitlines()
     assert project.endswith(" --editable .")
     assert " pytest>=" in tools

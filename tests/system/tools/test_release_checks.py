@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 from kernels.plan import PARTS
-from release.checks import CHECKOUT, Check, all_checks
+from release.checks import CHECKOUT, Check, all_checks, makefiles
+from release.results import PERIODIC_RESULTS
 
 from support import needs
 
@@ -17,8 +18,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.starts_first]
 
 #: Targets that build, generate or measure something, or only repeat the tests of others.
 NOT_CHECKS = re.compile(
-    "help|clean|venv|dev|bpf|lock|image|kubernetes-lab|packages.*|.*-reference|pictures"
-    "|coverage.*|test-all|test-example|check-release"
+    "help|clean|venv|bpf|lock|image|packages|generate|bench|coverage|test-unit|check|check.example|check-release"
 )
 
 
@@ -27,7 +27,7 @@ def ci_checks() -> list[Check]:
     targets = re.findall(r"\bpart ([a-z-]+) \|\|", script) + re.findall("for target in (.*);", script)[0].split()
     if "test-bare" in targets:
         targets += ["demo", "test"]
-    return [Check(target) for target in targets]
+    return [Check(target, target=target) for target in targets]
 
 
 def script_of(check: Check) -> str:
@@ -51,9 +51,29 @@ def paths_in(arguments: list[str]) -> list[str]:
 
 
 def test_every_target_that_checks_something_is_run():
-    targets = set(re.findall(r"(?m)^([a-z-]+):", (CHECKOUT / "Makefile").read_text()))
-    left_out = targets - {check.target for check in (*ci_checks(), *all_checks())}
+    targets = set(re.findall(r"(?m)^((?:check\.)?[a-z-]+):", makefiles()))
+    left_out = targets - {check.target or f"check.{check.job}" for check in (*ci_checks(), *all_checks())}
     assert [target for target in left_out if not NOT_CHECKS.fullmatch(target)] == []
+
+
+def test_every_recorded_result_belongs_to_a_periodic_check():
+    recorded = json.loads((CHECKOUT / PERIODIC_RESULTS).read_text())
+    assert recorded.keys() <= {check.name for check in all_checks() if check.is_periodic}
+
+
+@pytest.mark.parametrize("target", ["check", "bench", "generate"])
+def test_a_target_lists_its_jobs_and_runs_none_if_one_is_unknown(target):
+    def make(what):
+        command = ["make", "--no-print-directory", target, f"WHAT={what}"]
+        return subprocess.run(command, cwd=CHECKOUT, env={"PATH": needs.PATH}, capture_output=True, text=True)
+
+    jobs = re.findall(rf"(?m)^## (.*)\n{target}\.([a-z-]+):", makefiles())
+    listing = make("help")
+    assert listing.returncode == 0
+    assert [line.split(maxsplit=1) for line in listing.stdout.splitlines()] == [[name, text] for text, name in jobs]
+    refused = make(f"{jobs[0][1]} unknown")
+    assert (refused.returncode, refused.stdout) == (2, listing.stdout)
+    assert "choose among the jobs above" in refused.stderr
 
 
 def test_no_two_checks_share_a_result():

@@ -1,4 +1,7 @@
-"""What `make kernels` runs: the scenes of trapped calls, under one switch, for a start takes long in an emulator."""
+"""What `make check WHAT=kernels` runs: the scenes of trapped calls.
+
+They share one switch, because a start takes long in an emulator.
+"""
 
 from collections.abc import Callable, Iterator
 from pathlib import Path

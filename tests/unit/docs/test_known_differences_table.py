@@ -33,7 +33,7 @@ def scenes_in(path: Path) -> set[str]:
 
 
 def test_the_appendix_is_up_to_date():
-    assert difference_reference.PAGE.read_text() == difference_reference.render(), "run `make difference-reference`"
+    assert difference_reference.PAGE.read_text() == difference_reference.render(), "run `make generate`"
 
 
 def test_each_difference_has_a_name_of_its_own():

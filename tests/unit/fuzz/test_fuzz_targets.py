@@ -1,4 +1,4 @@
-"""Whatever strangers and other hosts send: the targets of `make fuzz`, without a guide but each time."""
+"""Whatever strangers and other hosts send: the targets of `make check WHAT=fuzz`, without a guide but each time."""
 
 import pytest
 from fuzz.targets import TARGETS, seeds

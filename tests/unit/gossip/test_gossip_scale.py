@@ -1,4 +1,4 @@
-"""A small part of what `make sim` measures."""
+"""A small part of what `make bench WHAT=scale` measures."""
 
 import math
 import statistics

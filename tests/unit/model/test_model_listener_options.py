@@ -40,4 +40,4 @@ def test_the_filter_traps_what_the_table_needs():
 
 def test_the_manual_is_up_to_date():
     tool = runpy.run_path(str(Path(__file__).parents[3] / "tools/listener_option_reference.py"))
-    assert tool["PAGE"].read_text() == tool["render"](), "run `make listener-reference`"
+    assert tool["PAGE"].read_text() == tool["render"](), "run `make generate`"

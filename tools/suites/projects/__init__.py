@@ -1,1 +1,4 @@
-"""`make suites-projects`: runs the network tests of libuv, Node and Twisted natively and under each trap generator."""
+"""`make check WHAT=suites-projects`: runs the network tests of libuv, Node and Twisted.
+
+Each test runs natively and under each trap generator.
+"""

@@ -89,7 +89,9 @@ def _report(judged: Sequence[Judged[str]], headings: Mapping[str, str], options:
     if not judged:
         return 0
     if options.complete:
-        page.write(page.PATH, report.HEADING, report.markdown(judged, headings, origin("make suites-projects")))
+        page.write(
+            page.PATH, report.HEADING, report.markdown(judged, headings, origin("make check WHAT=suites-projects"))
+        )
     status = page.summarize(judged)
     print(f"\n{report.table(judged, headings)}", end="")
     return status

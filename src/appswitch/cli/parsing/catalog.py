@@ -1,6 +1,6 @@
 """Describes a command for help and completion, without importing its module, which may load much of the switch.
 
-`make cli-reference` generates catalog.jsonl from each module's `COMMAND`. A line of that file is a JSON list of a
+`make generate` generates catalog.jsonl from each module's `COMMAND`. A line of that file is a JSON list of a
 command's name and either its fields or one of its options, so that only the lines of one command need to be parsed.
 """
 

@@ -1,6 +1,8 @@
 check-release:
 	@exec $(INTERPRETER) $(SCRIPT) $(CHECKS)
 
+check: $(WHAT)
+
 fails:
 	@echo the cause >&2; false
 
