@@ -6,7 +6,7 @@ from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.options.exposure import LISTEN_WARNING_DELAY, Exposure
 from appswitch.switch.published_ports import problem
-from appswitch.switch.queries.connections import RealSockets, involved_programs, live_connections
+from appswitch.switch.queries.connections import RealSockets, has_missing_socket, involved_programs, live_connections
 from appswitch.switch.queries.queries import summed
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.connections.ends import EGRESS, TCP, UNIX, SocketRecord
@@ -34,6 +34,14 @@ def test_only_transports_in_use_are_queried() -> None:
     asked = []
     live_connections([end(1, 1, UNIX)], {1: "a"}, lambda kind: asked.append(kind) or set(), RealSockets())  # type: ignore[func-returns-value]
     assert asked == [UNIX]
+
+
+def test_a_stop_searches_further_only_for_a_missing_socket_of_its_own_servers() -> None:
+    served = end(7, 1, TCP, server=True)
+    assert has_missing_socket([served], servers={1}, found={8})
+    assert not has_missing_socket([served], servers={1}, found={7})
+    assert not has_missing_socket([served], servers={2}, found={8})
+    assert not has_missing_socket([replace(served, closed=True), end(7, 1, TCP)], servers={1}, found={8})
 
 
 def test_only_namespaces_that_may_have_a_connection_are_listed() -> None:

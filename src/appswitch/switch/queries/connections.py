@@ -11,7 +11,7 @@ those of the real socket. A local connection is in the network namespace of its 
 import os
 import socket
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cache, partial
 from socket import IPPROTO_TCP
 from typing import NamedTuple
@@ -26,7 +26,7 @@ from appswitch.switch.api import documents
 from appswitch.switch.queries.view import View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import redirects
-from appswitch.table.connections.ends import EGRESS, INGRESS, KINDS, UNIX, SocketRecord, read_ends
+from appswitch.table.connections.ends import EGRESS, INGRESS, KINDS, TCP, UNIX, SocketRecord, read_ends
 from appswitch.table.store import Table
 
 
@@ -44,8 +44,13 @@ class RealSockets(NamedTuple):
     captures: Mapping[int, _Capture] = {}
 
 
-def connections(view: View, table: Table | None = None) -> list[documents.ConnectionBase]:
-    """Return the open connections. They have their `peer_host` and captures only with `table`."""
+def connections(
+    view: View, table: Table | None = None, *, awaited: Collection[int] = ()
+) -> list[documents.ConnectionBase]:
+    """Return the open connections. They have their `peer_host` and captures only with `table`.
+
+    For the servers in `awaited`, whose stop waits for their connections, every namespace is searched in case of doubt.
+    """
     files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
     ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
     kernel_ends = view.sockets.connections(view.run_dir.table)
@@ -54,6 +59,8 @@ def connections(view: View, table: Table | None = None) -> list[documents.Connec
     labels = {entry.number: entry.identity.label for entry in view.entries}
     involved = involved_programs(ends, {entry.number: entry.identity for entry in view.entries})
     captured = _find_captures(view, [entry for entry in view.entries if entry.container or entry.number in involved])
+    if has_missing_socket(ends, awaited, captured):
+        captured = _find_captures(view, view.entries)
     real = RealSockets() if table is None else RealSockets(_peer_hosts(table), captured)
     rows = live_connections(ends, labels, lambda kind: _live_cookies(view, kind, captured), real)
     rows += [_row(end, labels[end.program], way, real) for end, way, _ in kernel_ends if end.program in labels]
@@ -74,6 +81,16 @@ def involved_programs(ends: list[SocketRecord], identities: Mapping[int, Identit
         for number, identity in identities.items()
         if identity.vip in own_vips or identity.source4 in clients or identity.source6 in clients
     }
+
+
+def has_missing_socket(ends: list[SocketRecord], servers: Collection[int], found: Collection[int]) -> bool:
+    """Return whether one of these servers may have a local TCP connection whose cookie is not among those `found`.
+
+    The socket has usually been closed. But `involved_programs` also misses a client that has used another address than
+    its own, and has closed its end.
+    """
+    served = (end for end in ends if end.server and end.kind == TCP and end.program in servers)
+    return any(not end.closed and end.cookie not in found for end in served)
 
 
 def live_connections(

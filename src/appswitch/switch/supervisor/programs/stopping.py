@@ -15,6 +15,7 @@ In a cluster, other hosts first get half a second to learn of the stop. Each SIG
 
 import logging
 import time
+from collections.abc import Iterable
 from contextlib import closing, suppress
 from functools import cache
 
@@ -62,7 +63,7 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
             if all(mark.stop_state is StopState.TERMINATING for mark in marks):
                 busy = {entry.number for entry in entries}  # no connections are awaited, so skip the scan
             else:
-                busy = _busy(view, table) if now >= earliest else {row.program for row in table.services()}
+                busy = _busy(view, table, entries) if now >= earliest else {row.program for row in table.services()}
             scan = cache(program_processes.scan)  # read /proc at most once in each poll
             for entry in entries:
                 idle = entry.number not in busy and entry.number not in busy_before
@@ -101,14 +102,15 @@ def _reachable(table: Table) -> set[int]:
     return {row.program for row in accepting if not row.own_only}  # `own_only`: loopback, or without an identity
 
 
-def _busy(view: View, table: Table) -> set[int]:
+def _busy(view: View, table: Table, stopping: Iterable[ProgramEntry]) -> set[int]:
     """Return the programs that have a client connection: at a real port, in a queue, or established."""
     with sock_diag.open_socket() as netlink:
         connected = sock_diag.tcp_ports_connected(netlink)
         queued = sock_diag.unix_queues(netlink)
     busy = {row.program for row in _with_real_port(table) if row.real[1] in connected}
     busy |= {row.program for row in table.services() if row.cookie in queued}
-    return busy | {end["program"] for end in connections(view) if end["side"] == "server"}
+    ends = connections(view, awaited={entry.number for entry in stopping})
+    return busy | {end["program"] for end in ends if end["side"] == "server"}
 
 
 def _signal(entry: ProgramEntry, mark: Mark, processes: list[ProcessInfo], now: float) -> Mark:
