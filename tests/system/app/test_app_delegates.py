@@ -64,6 +64,15 @@ def test_a_delegate_has_the_callers_surroundings_and_notices_changes(own_host, f
     assert "app.toml" in shop.app("run", "--", "true", status=125).stderr
 
 
+def test_a_delegated_command_does_not_load_the_command_line(own_host, folder_on):
+    shop = folder_on(own_host, "quick", SHOP)
+    shop.app("up", "-d")
+    listing_imports = {"APPSWITCH_DEBUG_PYTHON": "1", "PYTHONPROFILEIMPORTTIME": "1"}
+    for name in ("ps", "logs", "env", "focus", "down"):
+        assert "appswitch.cli.main" not in shop.app(name, env=listing_imports).stderr, name
+    assert "appswitch.cli.main" in shop.app("logs", env=listing_imports).stderr  # there is no runner any more
+
+
 @pytest.mark.security
 def test_a_caller_with_another_view_or_user_gets_no_delegate(roots_host, folder_on, python):
     shop = folder_on(roots_host, "guarded", SHOP, "app.toml", modes.MYSELF)
