@@ -213,15 +213,17 @@ class Mirror:
         version, last_rows = self.replica.version(host), self.replica.last_rows(host)
         if not last_rows:
             return LastSeen(None, standby=False)
-        if host not in self._last_seen or self._last_seen[host][0] != version:
+        cached_version, last_seen = self._last_seen.get(host, (None, None))
+        if last_seen is None or cached_version != version:
             names = set()
             for key in filter(rows.vip_of_claims, last_rows):
                 with suppress(rows.MalformedRow):
                     for claim in rows.claims(host, key, last_rows[key]):
                         names |= {unpack(claim.vip), claim.name or unpack(claim.vip)}
             standby = rows.record_key((STANDBY, "")) in last_rows
-            self._last_seen[host] = version, LastSeen(sorted(names), standby)
-        return self._last_seen[host][1]
+            last_seen = LastSeen(sorted(names), standby)
+            self._last_seen[host] = version, last_seen
+        return last_seen
 
     def forget_all_but(self, hosts: Container[str]) -> None:
         """Forget every host except these, which must include the dead members that the gossip remembers."""

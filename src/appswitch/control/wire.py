@@ -50,6 +50,7 @@ class ControlRequest:
             cls.op = op
 
     def __init__(self, **fields: object) -> None:
+        """Set only these fields on the instance. The others show their class's defaults, and are not sent."""
         vars(self).update(fields)
 
     def __or__(self, changes: ControlRequest) -> Self:

@@ -68,7 +68,8 @@ def parse_server(text: str) -> Server:
         resolved = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
     except OSError, OverflowError, UnicodeError:
         raise ValueError(f"{text!r} is not a DNS server's address: write it as 192.0.2.1 or 192.0.2.1:53") from None
-    return int(resolved[0][0]), resolved[0][4]
+    family, _type, _protocol, _name, sockaddr = resolved[0]
+    return int(family), sockaddr
 
 
 def parse(text: str) -> ResolvConf:
@@ -163,6 +164,7 @@ class ResolvConfWatcher:
     def __init__(self, path: str = HOST_PATH) -> None:
         self.path = path
         self._choose_at = 0.0 if path == HOST_PATH else math.inf
+        #: The device, inode, time of modification and size of the file when it was last read.
         self._version: tuple[int, int, int, int] | None = None
         self._contents = parse("")
 

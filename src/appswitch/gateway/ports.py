@@ -10,6 +10,7 @@ import socket
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
+from typing import NamedTuple
 
 from appswitch.gateway.context import Context
 from appswitch.gateway.stored_sockets import StoredSockets
@@ -46,6 +47,11 @@ def select_addresses(selectors: Sequence[str], assigned: Sequence[InterfaceAddre
     return list(dict.fromkeys(matches))
 
 
+class _OpenPort(NamedTuple):
+    sock: socket.socket
+    target: Target
+
+
 class Ports:
     """The open ingress sockets. `admit` receives each TCP client, and `serve_datagrams` each new UDP socket."""
 
@@ -59,7 +65,7 @@ class Ports:
         self._context, self._stored, self._admit, self._serve_datagrams = context, stored, admit, serve_datagrams
         self._tcp: dict[str, IngressPort] = {}
         self._recheck = Timer(context.loop, self.update)
-        self._open: dict[str, tuple[socket.socket, Target]] = {}
+        self._open: dict[str, _OpenPort] = {}
         self._problems: dict[str, str] = {}
 
     def reconcile(self, holders: Mapping[str, Sequence[Publication]], addresses: Sequence[str]) -> dict[str, str]:
@@ -77,7 +83,7 @@ class Ports:
             port = publications[0].port
             if key not in self._open:
                 try:
-                    self._open[key] = self._bind(key, address, port), Target(self._context)
+                    self._open[key] = _OpenPort(self._bind(key, address, port), Target(self._context))
                 except OSError as error:
                     problems[port.name] = f"it cannot be opened at {address} ({os.strerror(error.errno or 0)})"
                     continue
@@ -85,7 +91,7 @@ class Ports:
                     self._tcp[key] = IngressPort(self._context, *self._open[key], self._admit)
                 else:
                     self._serve_datagrams(*self._open[key])
-            self._open[key][1].set_publications(publications)
+            self._open[key].target.set_publications(publications)
         for name, problem in problems.items() - self._problems.items():
             log.warning("port %s of the gateway: %s", name, problem)
         self._problems = problems
@@ -106,7 +112,7 @@ class Ports:
 
     def _remove(self, key: str) -> socket.socket:
         """Stop serving a port, and return its socket, which is still open."""
-        sock, _ = self._open.pop(key)
+        sock = self._open.pop(key).sock
         if port := self._tcp.pop(key, None):
             port.stop()
         self._context.loop.forget(sock.fileno())

@@ -54,8 +54,8 @@ class Target:
             first, own_host = self._publications[0], self._context.hosts.node.host
             rows, _ = table.lookup(first.vip, first.port.inner, first.port.proto)
             self._match_publications(rows, own_host)
-            held = [*self._publications, *self._by_row.values()]
-            self._rows = {v4: publication.instances(held, rows, own_host, v4=v4) for v4 in (False, True)}
+            publications = [*self._publications, *self._by_row.values()]
+            self._rows = {v4: publication.instances(publications, rows, own_host, v4=v4) for v4 in (False, True)}
             self._table_version = version
 
     def _match_publications(self, rows: Sequence[Service], own_host: str) -> None:
@@ -64,12 +64,12 @@ class Target:
         Rows and publications do not change together. A row may already name a program that `set_publications` has not
         reported, or still name one that has exited. Its publication counts if it is like one that holds the port.
         """
-        held = {(each.host, each.program): each for each in self._publications}
+        by_program = {(each.host, each.program): each for each in self._publications}
         before, self._by_row = self._by_row, {}
         records = self._context.table.records
         for row in rows:
             key = (row.host, row.program, row.instance)
-            if own := held.get((row.host or own_host, row.program)):
+            if own := by_program.get((row.host or own_host, row.program)):
                 self._by_row[key] = own
                 continue
             for candidate in [before[key]] if key in before else gateways.publications_of(records, row, own_host):

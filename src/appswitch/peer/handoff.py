@@ -178,7 +178,7 @@ class Receiver:
                 end = fd
                 self._postpone(fd)
                 return None
-            if received is None or received[1] < 0:
+            if received is None:
                 return None
             addresses, end = received
             _await_sender(carrier)
@@ -195,8 +195,9 @@ class Receiver:
     def reset(self, fd: int) -> None:
         """Close the carrier `fd`, and reset the connection that it brings. A Unix pair's unread marker does that."""
         with suppress(OSError):  # its message is late, so the sender finds the carrier closed
-            if self._peers.is_ours(view(fd)) and (received := _read_addresses(view(fd))) and received[1] >= 0:
-                with socket.socket(fileno=received[1]) as end:
+            if self._peers.is_ours(view(fd)) and (received := _read_addresses(view(fd))):
+                _addresses, end_fd = received
+                with socket.socket(fileno=end_fd) as end:
                     end.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
         os.close(fd)
 
@@ -212,18 +213,17 @@ class Receiver:
 
 
 def _read_addresses(carrier: _socket.socket) -> tuple[ConnectionAddresses, int] | None:
-    """Return a carrier's addresses and descriptor (or -1), or None at EOF. Raises BlockingIOError if they are late."""
+    """Return a carrier's addresses and end, or None if either is missing. Raises BlockingIOError if they are late."""
     try:
         data, ancillary, _, _ = carrier.recvmsg(_ADDRESSES.size, _ANCILLARY, _NO_WAIT)
     except BlockingIOError:
         # Another worker is between its connect and its send. That is usually brief; if it has died, we get EOF.
         wait_readable(carrier.fileno(), ARRIVAL_MS)
         data, ancillary, _, _ = carrier.recvmsg(_ADDRESSES.size, _ANCILLARY, _NO_WAIT)
-    if len(data) != _ADDRESSES.size:
+    if len(data) != _ADDRESSES.size or not ancillary:
         return None
-    return ConnectionAddresses(*_ADDRESSES.unpack(data)), int.from_bytes(
-        ancillary[0][2][:4], "little"
-    ) if ancillary else -1
+    _level, _type, rights = ancillary[0]
+    return ConnectionAddresses(*_ADDRESSES.unpack(data)), int.from_bytes(rights[:4], "little")
 
 
 def _await_sender(carrier: _socket.socket) -> None:
@@ -240,8 +240,9 @@ def wait_readable(fd: int, timeout_ms: int) -> int:
     if poll is None:
         poll = _polls[fd] = select.poll()
         poll.register(fd, select.POLLIN | select.POLLRDHUP)
-    events = poll.poll(timeout_ms)
-    return events[0][1] if events else 0
+    for _fd, events in poll.poll(timeout_ms):
+        return events
+    return 0
 
 
 def poll_now(fd: int) -> int:

@@ -131,6 +131,11 @@ class ProgramEntry:
         return self.fds["listener"][0]
 
     @property
+    def engine_socket(self) -> int:
+        """For a container, a socket in the network namespace that its engine has made."""
+        return self.fds["engine"][0]
+
+    @property
     def is_made_by_root(self) -> bool:
         """Whether root has made its namespaces. With `--user` alone, the user makes them."""
         return self.identity.uid == 0 or self.container is not None or self.options.generator == trap_options.KERNEL

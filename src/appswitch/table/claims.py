@@ -35,6 +35,9 @@ _VIP_SIZE = 16
 _STAMP, _SELF, _SETTLED = b"stamp", b"self", b"settled"
 #: Longer names cannot be claimed, and might exceed LMDB's limit for a key.
 _NAME_LENGTH_LIMIT = 400
+#: A name has a list of entries, earliest first: [stamp, host, virtual IP], and then the audience if the name is
+#: private.
+_NAME_VIP, _NAME_AUDIENCE = 2, -1
 _PUBLIC_NAME_FIELDS = 3
 
 #: The prefix of the stored value without barred claims or an audience. Every lookup tests it, to avoid unpacking.
@@ -97,13 +100,15 @@ class Claims:
         """Return the virtual IP of a name. With `uid`, skip the claims that are hidden from that user."""
         value = txn.get(_name_key(name), db=self._names) if 0 < len(name) < _NAME_LENGTH_LIMIT else None
         for item in () if value is None else unpack(value):
-            if len(item) == _PUBLIC_NAME_FIELDS or uid is None or uid in item[-1]:
-                return bytes(item[2])
+            if len(item) == _PUBLIC_NAME_FIELDS or uid is None or uid in item[_NAME_AUDIENCE]:
+                return bytes(item[_NAME_VIP])
         return None
 
     def vips_below(self, name: str, txn: Any) -> list[bytes]:
         """Return the virtual IPs of the subdomains of a name."""
-        return [bytes(unpack(value)[0][2]) for _, value in with_prefix(txn, self._names, _name_key(name) + b".")]
+        subdomains = with_prefix(txn, self._names, _name_key(name) + b".")
+        earliest_entries = (unpack(value)[0] for _, value in subdomains)
+        return [bytes(entry[_NAME_VIP]) for entry in earliest_entries]
 
     def admitted(self, vip: bytes, txn: Any) -> list[Claim]:
         """Return the admitted claims of all hosts to a virtual IP. This host's claims have an empty `host`."""
@@ -236,7 +241,7 @@ class Claims:
         """Add a virtual IP to a name, or remove it if `claim` is None. A name resolves to the one claimed earliest."""
         key = _name_key(name)
         value = txn.get(key, db=self._names)
-        addresses = [item for item in (unpack(value) if value is not None else []) if item[2] != vip]
+        addresses = [item for item in (unpack(value) if value is not None else []) if item[_NAME_VIP] != vip]
         if claim is not None:
             addresses.append([claim.stamp, claim.host, vip, *filter(None, [audience])])
         put_or_delete(txn, self._names, key, pack(sorted(addresses)) if addresses else None)

@@ -276,4 +276,4 @@ def test_a_switch_that_ends_during_the_start_is_named(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     request = SandboxRequest(command_line.Values({}, []))
     with pytest.raises(SandboxError, match=f"the switch in {tmp_path}/run ended while the sandbox was starting"):
-        Sandbox(request, {b"HOME": b"/home/elsewhere"}, "", f"{tmp_path}/run", [])
+        Sandbox.plan(request, {b"HOME": b"/home/elsewhere"}, "", f"{tmp_path}/run", [])

@@ -43,6 +43,7 @@ from appswitch.linux.process import procfs
 from appswitch.model.apps.singletons import Assignment
 from appswitch.model.options import host_ports, profile
 from appswitch.model.sandbox import home_records
+from appswitch.model.sandbox.layout import SandboxLayout
 from appswitch.model.secure import tunnel
 from appswitch.switch import unserved_programs
 from appswitch.switch.policy import history
@@ -318,8 +319,7 @@ def test_the_home_of_a_profile_is_found_and_loses_its_recorded_links(stored: Sto
     folder = Path(homes.path_of(record))
     for name in ("notes", "work", "unrecorded"):
         (folder / name).symlink_to(f"/srv/ann/{name}")
-    home = LastingHome.__new__(LastingHome)
-    home.folder, home._links = str(folder), {}
+    home = LastingHome(str(folder), SandboxLayout("/srv/ann/work"), "/srv/ann", links={})
     home._remove_old_links()
     assert sorted(os.listdir(folder)) == [".appswitch-links", "unrecorded"]
 

@@ -49,7 +49,7 @@ def for_up(copy: Copy, plan: Plan, parts: Sequence[str], find_switch: FindSwitch
     docker.check_choice(copy, plan)
     distributed = copy.choices.only
     keys = plan.select(parts, with_needs=not distributed)
-    placement = CopyPlacement(copy, plan, Intent.UP, find_switch)
+    placement = CopyPlacement.acquire(copy, plan, Intent.UP, find_switch)
     if placement.host_parts.is_limited and not distributed:
         keys, distributed = placement.host_parts.select(parts), True
         placement.host_parts.announce(keys)
@@ -64,7 +64,7 @@ def for_restart(copy: Copy, plan: Plan, instances: Sequence[str], find_switch: F
     labels = {key: part.label for key, part in plan.parts.items()}
     named, numbers = select_instances(labels, {key: part.instances for key, part in plan.parts.items()}, instances)
     selected = plan.select(named)
-    placement = CopyPlacement(copy, plan, Intent.RESTART, find_switch)
+    placement = CopyPlacement.acquire(copy, plan, Intent.RESTART, find_switch)
     previous = placement.previous_status()
     started = {row.key for row in previous.parts}
     if not instances:
@@ -92,7 +92,7 @@ def for_restart(copy: Copy, plan: Plan, instances: Sequence[str], find_switch: F
 
 def for_command(copy: Copy, plan: Plan, find_switch: FindSwitch) -> CopyChange:
     """Return the change that `app run` makes if the copy is down. One that is up stays as it is."""
-    placement = CopyPlacement(copy, plan, Intent.RUN, find_switch)
+    placement = CopyPlacement.acquire(copy, plan, Intent.RUN, find_switch)
     keys, distributed = plan.select([]), False
     is_down = not placement.replaced_keys and not placement.state.has_runner()
     if is_down and placement.host_parts.are_all_remote:

@@ -42,12 +42,29 @@ from appswitch.util.text.diagnostics import print_stderr
 class CopyPlacement:
     """The place of one plan's run. It holds the folder's lock until `close`. The methods raise SwitchError.
 
-    `state` is the run's directory, and `previous` the run that it continues or replaces. A command that runs inside a
-    copy can only continue that one.
+    Use `acquire` to get one. A command that runs inside a copy can only continue that copy's run.
     """
 
-    def __init__(self, copy: Copy, plan: Plan, intent: Intent, find_switch: FindSwitch) -> None:
+    #: The run's directory, and the run that it continues or replaces.
+    state: StateDir
+    previous: Run | None
+    #: The keys of the parts that run in the replaced copies.
+    replaced_keys: set[str]
+
+    def __init__(self, copy: Copy, plan: Plan) -> None:
         self._copy, self._copies, self._plan = copy, copy.copies, plan
+
+    @classmethod
+    def acquire(cls, copy: Copy, plan: Plan, intent: Intent, find_switch: FindSwitch) -> CopyPlacement:
+        """Wait for the folder's lock, choose the run's place, see that its switch runs, and register the copy."""
+        placement = cls(copy, plan)
+        placement._lock_folder()
+        placement._choose_place(intent, find_switch)
+        placement._load_copy()
+        return placement
+
+    def _lock_folder(self) -> None:
+        copy, plan = self._copy, self._plan
         enclosing = self._copies.enclosing()
         self._is_inside = enclosing is not None and enclosing.digest == plan.digest and plan.sandbox is None
         if not self._is_inside:
@@ -59,11 +76,13 @@ class CopyPlacement:
             old_switches.free_run_dir(self._copies)
         self._copies.refresh()  # the lock's last holder may have started or stopped the copy
 
+    def _choose_place(self, intent: Intent, find_switch: FindSwitch) -> None:
+        """Decide which live runs are continued or replaced, and which switch serves this run."""
+        plan = self._plan
         self._live = self._copies.live_runs()
         existing = list(map(self._describe, self._live))
         wanted = self._wanted(existing, intent)
         kept, self._replaced = self._resolve(reconcile.decide(wanted, existing), existing, intent)
-        #: The keys of the parts that run in the replaced copies.
         self.replaced_keys = {
             row.key
             for run in self.replaced
@@ -77,10 +96,13 @@ class CopyPlacement:
         self.state = StateDir(run_dir, plan.name, own[0].state.home if own else paths.user_state(os.environ))
         has_default_switch = wanted.origin.has_default_switch or bool(kept and kept.origin.has_default_switch)
         self._origin = wanted.origin._replace(run_dir=run_dir.path, has_default_switch=has_default_switch)
+
+    def _load_copy(self) -> None:
+        """Register the copy, and read what its earlier runs have left."""
         self.record = self._register()
         #: Where the copy's singletons were last started.
-        self.data_folders = data_folders.last_used(plan, self.previous or self._last_run())
-        self.host_parts = hosts.HostParts(copy, plan, self.state, self.previous_status())
+        self.data_folders = data_folders.last_used(self._plan, self.previous or self._last_run())
+        self.host_parts = hosts.HostParts(self._copy, self._plan, self.state, self.previous_status())
 
     @property
     def replaced(self) -> list[Run]:

@@ -32,7 +32,7 @@ class VisibleFiles:
         values = OptionParser(NEEDED_OPTIONS).parse(sandbox.options(sandbox.folder))
         assert values is not None
         try:
-            survey = Survey(SandboxRequest(values), dict(environ), "", run_dir, sandbox.folder)
+            survey = Survey.take(SandboxRequest(values), dict(environ), "", run_dir, sandbox.folder)
         except SandboxError as error:
             raise SwitchError(str(error)) from None
         self._layout = survey.layout

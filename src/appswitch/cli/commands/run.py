@@ -213,7 +213,7 @@ def _plan_sandbox(
 ) -> Sandbox:
     """Return the sandbox that the options describe. Call this as the program's user. Raises SandboxError."""
 
-    return Sandbox(request, environment, program, switch.run_dir.path, open_descriptors())
+    return Sandbox.plan(request, environment, program, switch.run_dir.path, open_descriptors())
 
 
 def _enter_sandbox(sandbox: Sandbox, job: SandboxJob, *, allow_renames: bool) -> None:

@@ -69,7 +69,10 @@ class Broadcasts:
     @property
     def has_fresh(self) -> bool:
         """Whether a queued broadcast has never been sent."""
-        return bool(self._order) and self._order[0][0] == 0
+        if not self._order:
+            return False
+        fewest_transmissions, _, _ = self._order[0]
+        return fewest_transmissions == 0
 
     def take(self, space: int, overhead: int, limit: int, max_messages: int, *, fresh: bool = False) -> list[bytes]:
         """Return messages that fit into `space` bytes, with `overhead` bytes each. With `fresh`, only unsent ones.

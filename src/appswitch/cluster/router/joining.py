@@ -66,7 +66,7 @@ class ClusterJoiner:
         in_tunnel = self._network.gossip_address() is not None
         # The token's address comes first. If all hosts have moved, it is the only one that is still right.
         if seeds and not await self._network.find_members_at(seeds[0]):
-            silent_address = seeds[0][0]
+            silent_address, _port = seeds[0]
         seeds = self._network.seeds(seeds)
         try:
             if await self._contact(seeds, retry=in_tunnel and not rejoin and not silent_address):

@@ -48,10 +48,16 @@ class EngineLookups(Protocol):
         """Return whether the engine can mount the copy's socket."""
 
 
+def correct_case(document: Document, *keys: str) -> None:
+    """Respell these keys in a request, so that code can look them up. The engine ignores the case of keys."""
+    for key in keys:
+        for other in [each for each in document if each != key and each.lower() == key.lower()]:
+            document[key] = document.pop(other)
+
+
 def field(document: Document, key: str) -> Any:
-    """Return a field or None, and correct the case of its key, which the engine ignores."""
-    for other in [each for each in document if each != key and each.lower() == key.lower()]:
-        document[key] = document.pop(other)
+    """Return a field or None, after `correct_case` has respelled its key in the document."""
+    correct_case(document, key)
     return document.get(key)
 
 
@@ -83,7 +89,7 @@ class Creation:
     def volume(self, body: Document) -> None:
         body["Name"] = self._names.real(field(body, "Name") or "")
         body["Labels"] = self._names.real_labels(field(body, "Labels"))
-        field(body, "Driver")
+        correct_case(body, "Driver")
         self._check_device(field(body, "DriverOpts"))
 
     def network(self, body: Document) -> None:
@@ -184,8 +190,7 @@ class Creation:
             host["PublishAllPorts"] = False  # the engine would publish them at all addresses of the machine
             self._publish_all(bindings, [*((image.get("Config") or {}).get("ExposedPorts") or ()), *exposed])
         for binding in (each for group in bindings.values() for each in group or ()):
-            field(binding, "HostIp")
-            field(binding, "HostPort")
+            correct_case(binding, "HostIp", "HostPort")
         host["PortBindings"], moved = ports.split_moved(bindings, is_separate=self._names.is_separate, opened=opened)
         for inner in [each for each in exposed if ports.with_protocol(each) in moved]:
             exposed[ports.with_protocol(inner)] = exposed.pop(inner)  # the engine compares the keys as text

@@ -38,6 +38,10 @@ class EngineReply(NamedTuple):
             raise DockerError(str((document or {}).get("message", f"status {self.status}")), self.status)
         return document
 
+    def raise_if_failed(self) -> None:
+        """Raise DockerError with the engine's message if the request has failed, or if the body is not JSON."""
+        self.json()
+
 
 class ReplyStream:
     """The reply to one request, which is read piece by piece."""

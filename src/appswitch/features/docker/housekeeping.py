@@ -42,7 +42,7 @@ def stop_containers(settings: DockerSettings, timeout: float | None) -> list[str
         query = () if timeout is None else (("t", str(math.ceil(timeout))),)
         reply = DockerEngine(settings.engine).request(ApiCall("POST", "", (CONTAINERS, row["Id"], "stop"), query))
         if reply.status not in (304, 404):  # it has stopped meanwhile
-            reply.json()
+            reply.raise_if_failed()
 
     with ThreadPoolExecutor(_MAX_PARALLEL_STOPS) as pool:
         list(pool.map(stop, running))
@@ -69,7 +69,7 @@ def remove(engine_path: str, objects: dict[str, list[Document]]) -> None:
                 ApiCall("DELETE", "", (kind, row.get("Id") or row["Name"]), query)
             )
             if reply.status != 404:
-                reply.json()
+                reply.raise_if_failed()
 
 
 def survey(settings: DockerSettings) -> ContainerSurvey:

@@ -333,7 +333,7 @@ class _Request:
 
     def _reply_or_raise(self, reply: EngineReply) -> None:
         if reply.status >= 400:
-            reply.json()
+            reply.raise_if_failed()
         self._exchange.reply(reply)
 
     def _commit(self, call: ApiCall) -> None:
@@ -367,7 +367,7 @@ class _Request:
         """Send the objects of the engine's reply as they arrive, except those for which `show` returns None."""
         with self._engine.open(call) as stream:
             if stream.status != 200:
-                stream.whole().json()
+                stream.whole().raise_if_failed()
             self._exchange.stream(stream.headers, filter(None, map(show, stream.documents())), stream.sock)
 
 

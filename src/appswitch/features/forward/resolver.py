@@ -19,7 +19,7 @@ def addresses_of(host: str, flags: int = 0) -> list[str]:
         answers = _socket.getaddrinfo(os.fsencode(host), None, socket.AF_UNSPEC, socket.SOCK_STREAM, 0, flags)
     except OSError:
         return []
-    return list(dict.fromkeys(str(answer[4][0]) for answer in answers))[:_MAX_ADDRESSES]
+    return list(dict.fromkeys(str(address) for *_, (address, *_) in answers))[:_MAX_ADDRESSES]
 
 
 class Resolver:

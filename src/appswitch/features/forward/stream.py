@@ -5,7 +5,7 @@ import socket
 from collections import deque
 from contextlib import suppress
 from select import EPOLLERR, EPOLLET, EPOLLIN, EPOLLOUT, EPOLLPRI
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
 from appswitch.features.forward import protocol
 from appswitch.features.forward.protocol import MAX_PAYLOAD_SIZE, MIN_WINDOW, NUMBER, FrameKind, ProtocolError
@@ -31,6 +31,13 @@ class StreamOwner(Protocol):
     def forget(self, number: int) -> None: ...
 
 
+class _Piece(NamedTuple):
+    """Data for the socket, with its flags for send(2)."""
+
+    data: bytearray
+    flags: int
+
+
 class TunnelStream:
     """One connection of a tunnel. At the far end, frames may arrive before it has its socket."""
 
@@ -47,8 +54,8 @@ class TunnelStream:
         # From the tunnel to the socket:
         self._window = MIN_WINDOW
         self._granted = MIN_WINDOW
-        #: The data that the socket has not taken yet, each piece with its flags for send(2).
-        self._queue: deque[tuple[bytearray, int]] = deque()
+        #: The data that the socket has not taken yet.
+        self._queue: deque[_Piece] = deque()
         self._queued = 0
         self._has_received_fin = False
         self._has_forwarded_fin = False
@@ -159,9 +166,9 @@ class TunnelStream:
         if not self._queue:
             data = data[self._write(data, flags) :]
         if data:
-            if flags or not self._queue or self._queue[-1][1]:
-                self._queue.append((bytearray(), flags))
-            self._queue[-1][0].extend(data)
+            if flags or not self._queue or self._queue[-1].flags:
+                self._queue.append(_Piece(bytearray(), flags))
+            self._queue[-1].data.extend(data)
             self._queued += len(data)
         self._grant()
 
@@ -193,8 +200,8 @@ class TunnelStream:
             return
         while self._queue and (size := self._write(*self._queue[0])):
             self._queued -= size
-            del self._queue[0][0][:size]
-            if not self._queue[0][0]:
+            del self._queue[0].data[:size]
+            if not self._queue[0].data:
                 self._queue.popleft()
         self._grant()
         if self._has_received_fin and not (self._queue or self._has_forwarded_fin):

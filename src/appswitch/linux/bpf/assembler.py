@@ -23,11 +23,18 @@ class Register(NamedTuple):
 R0, R1, R2, R3, R4, R5, R6, R7, R8, R9, R10 = map(Register, range(11))
 
 
+class _Instruction(NamedTuple):
+    code: int
+    registers: int
+    offset: int | str  # a jump's may be a label
+    immediate: int
+
+
 class Assembler:
     """Collects instructions in order. A jump's target is a label that is placed later. Sizes are in bytes."""
 
     def __init__(self) -> None:
-        self._code: list[tuple[int, int, int | str, int]] = []
+        self._code: list[_Instruction] = []
         self._labels: dict[str, int] = {}
 
     def label(self, name: str) -> None:
@@ -106,4 +113,4 @@ class Assembler:
             self._emit(code, destination.number, offset, operand)
 
     def _emit(self, code: int, registers: int, offset: int | str, immediate: int = 0) -> None:
-        self._code.append((code, registers, offset, immediate))
+        self._code.append(_Instruction(code, registers, offset, immediate))

@@ -25,6 +25,7 @@ class FilterAssembler:
     """
 
     def __init__(self) -> None:
+        #: Each instruction's code, its jump targets if true and if false, and its value.
         self._code: list[tuple[int, str | int, str | int, int]] = []
         self._labels: dict[str, int] = {}
         self._label_count = 0

@@ -12,6 +12,9 @@ Callback = Callable[[], object]
 _MAX_CANCELLED = 1024
 #: Seconds. epoll_wait(2) takes about 24 days at most; a program's timeout may be longer.
 _MAX_TIMEOUT = 1e6
+#: The positions in an entry of the heap. It is a plain tuple, which is cheaper than a named one.
+_DEADLINE: Final = 0
+_ID: Final = 1
 
 
 class Timers:
@@ -38,19 +41,19 @@ class Timers:
         """Cancel a timer, so that the loop does not wake up for it. An unknown or expired ID is ignored."""
         heap, scheduled = self._timers, self._scheduled
         scheduled.pop(timer, None)
-        while heap and heap[0][1] not in scheduled:
+        while heap and heap[0][_ID] not in scheduled:
             heapq.heappop(heap)
         if len(heap) > 2 * len(scheduled) + _MAX_CANCELLED:
-            heap[:] = [item for item in heap if item[1] in scheduled]
+            heap[:] = [item for item in heap if item[_ID] in scheduled]
             heapq.heapify(heap)
 
     def next_timeout(self) -> float | None:
         """Return the seconds until the next timer, or None if there is none."""
-        return min(max(0.0, self._timers[0][0] - self.now()), _MAX_TIMEOUT) if self._timers else None
+        return min(max(0.0, self._timers[0][_DEADLINE] - self.now()), _MAX_TIMEOUT) if self._timers else None
 
     def run_timers(self, now: float) -> None:
-        while self._timers and self._timers[0][0] <= now:
-            timer = self._timers[0][1]
+        while self._timers and self._timers[0][_DEADLINE] <= now:
+            timer = self._timers[0][_ID]
             callback = self._scheduled[timer]
             self.cancel(timer)
             self._fire(callback)

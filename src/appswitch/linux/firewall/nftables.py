@@ -218,7 +218,8 @@ def _iptables_rule(rule: NftItem, prefix: bytes) -> dict[int, bytes]:
         if name == b"immediate\0" and (verdict := dict(_decode(dict(_decode(fields[2])).get(2, b"")))).get(2):
             fields[2] = _encode([(2, _encode((verdict | {2: prefix + verdict[2]}).items()))])
         elif name == b"cmp\0" and has_loaded_protocol and fields[2] == bytes(4):  # NFT_CMP_EQ
-            protocol = _decode(fields[3])[0][1][0]
+            _, compared_value = _decode(fields[3])[0]  # NFTA_CMP_DATA
+            protocol = compared_value[0]
         numbers = [int.from_bytes(fields.get(key, b""), "big") for key in (2, 3, 4)]
         # The protocol is NFT_META_L4PROTO, or one byte at offset 9 of the IPv4 header.
         has_loaded_protocol = (name == b"meta\0" and numbers[0] == 16) or (name, numbers) == (b"payload\0", [1, 9, 1])

@@ -12,9 +12,16 @@ _EPHEMERAL_PORTS = "/proc/sys/net/ipv4/ip_local_port_range"
 #: The size of a WireGuard packet at the tunnel's smallest MTU. Up to this, fragments are the last resort.
 _MAX_FRAGMENTABLE = 656
 
-#: These rules keep the tunnel's range in the tunnel: Linux accepts packets for a local address on any interface, and
-#: other routes could lead elsewhere. A connect that began without the route has a wrong source, and must fail fast.
-#: The kernel's WireGuard lets routers fragment its packets, which would hide the path's MTU, so they get the DF flag.
+#: These chains keep the tunnel's range in the tunnel. Each prevents one case:
+#:
+#: - `inbound`: Linux accepts a packet for a local address on any interface. So a neighbour on the LAN could send to
+#:   this host's tunnel address without encryption, or could use a member's tunnel address as its source.
+#: - `connects`, first rule: a connect that began while the tunnel's route was missing has another source address than
+#:   the tunnel's. It cannot succeed, so it gets a reset instead of waiting for its timeout.
+#: - `connects`, second rule: the kernel's WireGuard lets routers fragment its packets, which would hide the path's MTU.
+#:   So its large packets get the DF flag.
+#: - `outbound`: another route, such as the default route while the device is down, would send packets in the clear.
+#: - `transit`: a host that forwards packets would let other machines into the tunnel, and members into its networks.
 _TABLE = """
 table ip {name}
 delete table ip {name}
@@ -42,12 +49,20 @@ table ip {name} {{
     }}{ports}
 }}
 """
-#: These rules avoid connection tracking, which would slow all of the host's traffic: the set `asked` admits the replies
-#: to its UDP clients. A SYN with AppSwitch's TCP option that finds a listener is left to be repeated, because its port
-#: may be about to be added. Other connects get a reset.
-#: One for a listener that has just closed must pass, to be refused or to reach its successor, or its client would hang.
-#: `socket wildcard` matches neither 0 nor 1 if a SYN is repeated, or meets an earlier connection in TIME_WAIT. So TCP
-#: in the ranges is admitted unless it finds a wildcard listener; if there is no listener, the kernel sends the reset.
+#: These chains let other members reach only AppSwitch's sockets through the tunnel. They avoid connection tracking,
+#: which would slow all of the host's traffic. The chain `ports` treats a packet from the tunnel as follows, in order:
+#:
+#: 1. A TCP segment other than a first SYN passes, and so does ICMP.
+#: 2. A packet for one of the `AdmittedPorts` passes (`accepted`). In the ranges, that requires a socket which is bound
+#:    to one address (`socket wildcard 0`), so that a service of the host that listens on all addresses stays closed.
+#: 3. A reply to a UDP client of this host passes. The chain `requests` has noted that client in the set `asked`.
+#: 4. A SYN with the kernel generator's TCP option (253) that finds a wildcard listener is dropped. That listener may be
+#:    a program's, whose port is about to be admitted, and the client's kernel repeats the SYN.
+#: 5. Any other SYN for a wildcard listener, such as that of sshd, gets a reset.
+#: 6. A SYN for a port in the ranges passes (`in_ranges`). `socket wildcard` has matched neither 0 nor 1 for it: the SYN
+#:    is a repeated one, or meets an earlier connection in TIME_WAIT, or its listener has just closed. It must reach the
+#:    listener or its successor. If there is none, the kernel sends the reset, so the client does not hang.
+#: 7. Everything else is rejected.
 _OWN_PORTS = """
     set asked {{
         type ipv4_addr . inet_service . inet_service; flags dynamic, timeout; timeout 2m; size 65535;
@@ -92,9 +107,11 @@ def script(name: str, network: str, address: str, port: int, own: AdmittedPorts 
     """Return the input for nft(8) that replaces the table. `port` is WireGuard's. Without `own`, all ports are open."""
     ports = ""
     if own is not None:
-        either = "meta l4proto { tcp, udp } th dport"
-        accepted = [f"{either} {own.gossip} accept"]
-        accepted += [f"{either} >= {low} th dport <= {high} socket wildcard 0 accept" for low, high in own.ranges]
+        tcp_or_udp_port = "meta l4proto { tcp, udp } th dport"
+        accepted = [f"{tcp_or_udp_port} {own.gossip} accept"]
+        accepted += [
+            f"{tcp_or_udp_port} >= {low} th dport <= {high} socket wildcard 0 accept" for low, high in own.ranges
+        ]
         if own.wildcard:
             accepted.append(f"tcp dport {{ {', '.join(map(str, own.wildcard))} }} accept")
         in_ranges = [f"tcp dport >= {low} tcp dport <= {high} accept" for low, high in own.ranges]

@@ -223,7 +223,7 @@ def _change_at_number(epoll: int, number: int, *changes: _Change) -> None:
 def _borrow_number(epoll: int, number: int, changes: tuple[_Change, ...]) -> None:
     """Put each file at `number` in turn and call epoll_ctl, then restore our own descriptor at that number."""
     above = number + 1  # the copies must not land on `number` itself
-    copies = [fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, above) for fd, _, _, _ in changes]
+    copies = [fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, above) for fd, _operation, _events, _data in changes]
     try:
         saved = fcntl.fcntl(number, fcntl.F_DUPFD_CLOEXEC, above)
     except OSError:

@@ -6,13 +6,16 @@ import socket
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any
+from typing import Any, Final
 
 from appswitch.linux.sockets import ip_header
 
 _UDP_SEGMENT = 103
 _UDP_GRO = 104
 _MAX_DATAGRAM = 65535
+#: Positions in a control message of recvmsg().
+_LEVEL: Final = 0
+_DATA: Final = 2
 _CONTROL_SIZE = socket.CMSG_SPACE(4)
 _BOTH_CONTROL_SIZE = _CONTROL_SIZE + ip_header.CONTROL_SIZE
 #: The control messages of most datagrams, which need no parsing: a traffic class of 0 in either family, and no batch.
@@ -65,7 +68,7 @@ def receive_batches(sock: _socket.socket, *, is_allowed: bool = True) -> None:
 def receive(sock: _socket.socket) -> tuple[bytes, int, Any]:
     """Return the next data, the size of its datagrams if it is a batch or else 0, and its sender. Raises OSError."""
     data, control, _, sender = sock.recvmsg(_MAX_DATAGRAM, _CONTROL_SIZE)
-    return data, int.from_bytes(control[0][2], sys.byteorder) if control else 0, sender
+    return data, int.from_bytes(control[0][_DATA], sys.byteorder) if control else 0, sender
 
 
 def receive_with_traffic_class(sock: _socket.socket) -> tuple[bytes, int, tuple[Any, int]]:
@@ -73,6 +76,6 @@ def receive_with_traffic_class(sock: _socket.socket) -> tuple[bytes, int, tuple[
     data, control, _, sender = sock.recvmsg(_MAX_DATAGRAM, _BOTH_CONTROL_SIZE)
     if control in _UNMARKED:
         return data, 0, (sender, 0)
-    is_batch = control and control[0][0] == socket.IPPROTO_UDP  # UDP's messages precede those of IP
-    segment = int.from_bytes(control[0][2], sys.byteorder) if is_batch else 0
+    is_batch = control and control[0][_LEVEL] == socket.IPPROTO_UDP  # UDP's messages precede those of IP
+    segment = int.from_bytes(control[0][_DATA], sys.byteorder) if is_batch else 0
     return data, segment, (sender, ip_header.traffic_class_in(control))

@@ -41,26 +41,35 @@ class FolderRoute(NamedTuple):
     copy: RankedCopy | None
 
 
+#: The running copies of one user in each checkout, by the checkout's root.
+_CopiesByCheckout = dict[str, list[RankedCopy]]
+
+
+def _contested_ports(state: FocusState) -> dict[int, dict[int, _CopiesByCheckout]]:
+    """Return the copies at each port at which a user has several checkouts, by that port and then by the user."""
+    applications: dict[tuple[int, str], list[RankedCopy]] = {}
+    for copy in state.copies:
+        if copy.checkouts:
+            applications.setdefault((copy.uid, copy.application), []).append(copy)
+    claims: dict[tuple[int, int], _CopiesByCheckout] = {}
+    for (uid, _), copies in applications.items():
+        roots = {root for copy in copies for root in copy.checkouts}
+        for port in {place.host_port for copy in copies for place in copy.places if place.by_host}:
+            by_root = claims.setdefault((port, uid), {})
+            for root in roots:
+                by_root.setdefault(root, []).extend(copy for copy in copies if copy.checkouts[0] == root)
+    contested: dict[int, dict[int, _CopiesByCheckout]] = {}
+    for (port, uid), by_root in claims.items():
+        if len(by_root) > 1:
+            contested.setdefault(port, {})[uid] = by_root
+    return contested
+
+
 class FolderRoutes:
     """The decisions for one state of the focus."""
 
     def __init__(self, state: FocusState) -> None:
-        applications: dict[tuple[int, str], list[RankedCopy]] = {}
-        for copy in state.copies:
-            if copy.checkouts:
-                applications.setdefault((copy.uid, copy.application), []).append(copy)
-        #: The copies in each checkout, by port and user. Only ports with several checkouts count.
-        self._copies: dict[int, dict[int, dict[str, list[RankedCopy]]]] = {}
-        claims: dict[tuple[int, int], dict[str, list[RankedCopy]]] = {}
-        for (uid, _), copies in applications.items():
-            roots = {root for copy in copies for root in copy.checkouts}
-            for port in {place.host_port for copy in copies for place in copy.places if place.by_host}:
-                by_root = claims.setdefault((port, uid), {})
-                for root in roots:
-                    by_root.setdefault(root, []).extend(copy for copy in copies if copy.checkouts[0] == root)
-        for (port, uid), by_root in claims.items():
-            if len(by_root) > 1:
-                self._copies.setdefault(port, {})[uid] = by_root
+        self._copies = _contested_ports(state)
         self._ranks = {copy.key: rank for rank, copy in enumerate(state.copies)}
         self._winners = state.winners()
 

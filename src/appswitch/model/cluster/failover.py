@@ -1,7 +1,13 @@
-"""Decides when a connection with another host is reset or probed, so that no program waits for one that is gone."""
+"""Decides when a connection with another host is reset or probed, so that no program waits for a peer that is gone.
 
-from collections import Counter
+When a host fails, a connection that keeps sending to it without an acknowledgement is reset after a grace period
+(`StalledConnections`). An idle connection notices nothing by itself. So when the host returns, each silent connection
+sends a probe, and the host answers with a reset if it no longer knows that connection (`ReturnedHosts`).
+"""
+
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
 
 from appswitch.model.apps import app_tags
 from appswitch.model.apps.singletons import Assignment
@@ -28,38 +34,51 @@ class StalledConnections:
     def overdue(self, silences: Mapping[int, float], now: float) -> set[int]:
         """Return the connections to reset. `silences` has the seconds since each candidate's last acknowledgement.
 
-        A candidate has unacknowledged data for a failed host, and its service has a live instance. One that still gets
-        acknowledgements is kept, because a host also counts as failed if only its switch is dead.
+        A candidate has unacknowledged data for a failed host, and its service has a live instance. A candidate that
+        still gets acknowledgements is kept, because a host also counts as failed if only its switch is dead.
         """
         self._since = {cookie: self._since.get(cookie, now) for cookie in silences}
         return {cookie for cookie, since in self._since.items() if min(now - since, silences[cookie]) >= self._grace}
+
+
+@dataclass(slots=True)
+class _ProbeSeries:
+    """The probes that are left for one host. Each of the `delays` counts from `returned_at`."""
+
+    returned_at: float
+    delays: deque[float]
+
+    def is_due(self, now: float) -> bool:
+        return now >= self.returned_at + self.delays[0]
 
 
 class ReturnedHosts:
     """Schedules the probes of the hosts that have returned. The caller passes the time."""
 
     def __init__(self) -> None:
+        #: The epoch with which each live host was last seen.
         self._epochs: dict[str, int] = {}
-        #: When each host has returned, and the delays of its remaining probes.
-        self._pending: dict[str, tuple[float, list[float]]] = {}
+        self._series: dict[str, _ProbeSeries] = {}
 
     def forget(self, host: str) -> None:
         """Count a host as returned when it is next seen alive."""
         self._epochs.pop(host, None)
 
     def take_due(self, epochs: Mapping[str, int], now: float) -> dict[str, float]:
-        """Return the hosts to probe now, each with the time of its return. `epochs` has those of the live hosts.
+        """Return the hosts to probe now, each with the time of its return. `epochs` has each live host's epoch.
 
         A new epoch counts as a return, because a host can reboot before its failure is detected.
         """
-        self._pending = {host: probes for host, probes in self._pending.items() if host in epochs and probes[1]}
+        self._series = {host: series for host, series in self._series.items() if host in epochs and series.delays}
         for host, epoch in epochs.items():
             if self._epochs.get(host) != epoch:
-                self._pending[host] = now, list(PROBE_DELAYS)
+                self._series[host] = _ProbeSeries(returned_at=now, delays=deque(PROBE_DELAYS))
         self._epochs = dict(epochs)
-        due = {host: at for host, (at, delays) in self._pending.items() if now >= at + delays[0]}
-        for host in due:
-            del self._pending[host][1][0]
+        due = {}
+        for host, series in self._series.items():
+            if series.is_due(now):
+                series.delays.popleft()
+                due[host] = series.returned_at
         return due
 
 
@@ -69,7 +88,7 @@ def moved_from(host: str, assignments: Mapping[str, Assignment]) -> set[str]:
 
 
 def vacated_addresses(instances: Collection[InstanceAddresses], moved: Iterable[str]) -> set[bytes]:
-    """Return the virtual IPs at which a host had no programs but singletons that have `moved` from it."""
+    """Return the virtual IPs at which all programs of a host, its `instances`, were singletons that have `moved`."""
     programs = Counter(instance.name for instance in instances)
     singletons = Counter(app_tags.split(label)[0] for label in moved)
     return {each.vip for each in instances if each.name and programs[each.name] <= singletons[each.name]}

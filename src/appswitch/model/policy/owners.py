@@ -107,7 +107,10 @@ class Owners:
             for claim in claims
             if claim.name and self._entries_for_name(claim.name) and self.with_names_in_use({}).refusal(claim) is None
         ]
-        names = {name for name, claimant in owned if claimant == owned[0][1]}
+        if not owned:
+            return []
+        _, first_claimant = owned[0]
+        names = {name for name, claimant in owned if claimant == first_claimant}
         return sorted(names.difference(self._derived.get(address, ())))
 
     def refusal(self, party: Party, names: Iterable[str] = (), addresses: Iterable[bytes] = ()) -> Verdict | None:

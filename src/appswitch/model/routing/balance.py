@@ -73,6 +73,7 @@ def order(
     chosen = method(instances)
     local_first = prefer_local and chosen in _LOCAL_FIRST
     by_connections = chosen == LEAST_CONNECTIONS
+    # The key says whether the rows are stalled, have failed, and yield to local ones. False sorts first.
     tiers: dict[tuple[bool, bool, bool], list[Service]] = {}
     for row in rows:
         remote = row.host != ""

@@ -94,7 +94,7 @@ def has_entry(allowed: AllowList, advised: str) -> bool:
         entry = parse_entry(advised)
     except ValueError:
         return False
-    port = entry.ports[0][0] if entry.ports else None
+    port = next((first for first, _last in entry.ports), None)
     if entry.is_network:
         return allowed.has_address(pack(entry.target), port)
     return allowed.match_name(entry.target, port) is NameMatch.EXACT

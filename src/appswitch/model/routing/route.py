@@ -133,7 +133,8 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision | Translate:
     decision = route_address(caller, to, access)
     own = to.caller_namespace
     if found := detour(caller, to):
-        service = ClusterIp(found[0][0].name, tuple((endpoint, to.port) for _, endpoint in found))
+        first_namespace, _ = found[0]
+        service = ClusterIp(first_namespace.name, tuple((endpoint, to.port) for _, endpoint in found))
         return Translate(service, decision, is_vip=True)
     if to.cluster_ip is not None and to.target is None and own is not None and own.pod:
         is_judged = access.has_policy or bool(groups(caller.identity.tags))

@@ -33,6 +33,7 @@ class NameViews:
         self._log_limiter = LogLimiter()
         #: The last asker's view, and the asker, its identity and the table's version for which that is valid.
         self._last_view = directory
+        #: The asker, its identity and the table's version for which `_last_view` was made.
         self._last_state: tuple[RelayProgram, Identity, int] | None = None
 
     def decide(self, message: bytes, asker: RelayProgram | None, over_tcp: bool) -> Decision:

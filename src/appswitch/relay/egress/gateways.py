@@ -35,24 +35,32 @@ class DatagramGateways:
     """The cluster's egress gateways, as of the last `reload`."""
 
     def __init__(self, table: Table, relays: PeerRelays) -> None:
-        self._relays, self._gateways = relays, EgressGateways(table, UDP)
-        self.all, self._trust = self._gateways.all, table.trust
+        self._relays = relays
+        self._trust = table.trust
+        self._gateways = EgressGateways(table, UDP)
+        #: Returns the rows of all gateways.
+        self.all = self._gateways.all
+        #: Whether the cluster has a gateway.
+        self.available = False
         #: The gateways, presented as a list of DNS servers.
         self.resolvers = resolv_conf.parse("")
+        #: The callback of each DNS query in flight, by the query's number.
         self._queries: dict[int, OnResponse] = {}
         self.on_reload: Callable[[], None] = lambda: None
         self.reload()
 
     def reload(self) -> None:
+        """Read the gateways from the table again."""
         rows = self._gateways.all()
         self.available = bool(rows)
+        # A DNS server is a pair of a family and an address. Only `ask` reads these, so the address can be an endpoint.
         servers = tuple((socket.AF_UNSPEC, PeerEndpoint(row.real, row.epoch)) for row in balance.usable(rows) or rows)
         self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
         self.on_reload()
 
     @property
     def are_cut_off(self) -> bool:
-        """Whether a secure cluster has no gateway. Queries that would use one must then not leave in the clear."""
+        """Whether a secure cluster has no gateway. Queries for a gateway must then not leave in the clear."""
         return not self.available and self._trust.authority() is not None
 
     def pick(self, rows: Sequence[Service], program: int, vip: bytes, destination: bytes) -> Service:
@@ -62,12 +70,19 @@ class DatagramGateways:
         return gateway
 
     def is_stale(self, program: int, gateway: RemotePeer) -> bool:
-        """Return whether the gateway has left its address, or the program has failed over. A draining one stays."""
+        """Return whether a conversation must leave its gateway.
+
+        That is so if the gateway has restarted or moved, or if the program has failed over to another gateway. A
+        conversation stays with a gateway that is draining.
+        """
         endpoint = gateway.address, gateway.epoch
         row = next((row for row in self._gateways.all() if (row.real, row.epoch) == endpoint), None)
-        return row is None or (
-            row.state in OPEN and self._gateways.chosen(program, gateway.destination) not in (None, row.host)
-        )
+        if row is None:
+            return True
+        if row.state not in OPEN:
+            return False
+        chosen_host = self._gateways.chosen(program, gateway.destination)
+        return chosen_host is not None and chosen_host != row.host
 
     def ask(self, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
         """Send a DNS query to a gateway, for a `Forwarder` of `resolvers`. The answer is never truncated."""
@@ -75,12 +90,25 @@ class DatagramGateways:
         if number in self._queries:
             raise OSError(errno.EBUSY, "too many questions")
         self._queries[number] = on_answer
-        address, epoch = send.server[1]
+        _family, (address, epoch) = send.server
         program = send.owner if isinstance(send.owner, int) else 0  # the gateway gives each its own queue
-        peer = RemotePeer(address, epoch, DATA, program, RESOLVER, number, RESOLVER, 0, ())
-        peer.party = Party(address=RESOLVER, host=self._relays.host)  # a secure cluster accepts no DATA without one
+        peer = RemotePeer(
+            address=address,
+            epoch=epoch,
+            kind=DATA,
+            instance=program,
+            source=RESOLVER,
+            source_port=number,
+            destination=RESOLVER,
+            port=0,
+            tags=(),
+            party=Party(address=RESOLVER, host=self._relays.host),  # a secure cluster accepts no DATA without a party
+        )
         self._relays.send(peer, send.wire)
-        return _PendingQuery(partial(self._relays.send, peer), lambda: self._queries.__delitem__(number))
+        return _PendingQuery(resend=partial(self._relays.send, peer), close=partial(self._forget_query, number))
+
+    def _forget_query(self, number: int) -> None:
+        del self._queries[number]
 
     def on_dns_answer(self, datagram: Datagram) -> None:
         """Pass a gateway's DNS answer to its query. The port field holds the query's number."""

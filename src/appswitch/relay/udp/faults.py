@@ -79,7 +79,8 @@ class DatagramFaults:
         candidates = [fault for fault in new if fault.is_from(client.program, client.identity)]
         if not candidates or not flow.keys:
             return False
-        to = self._matcher.dialed(client, *_destination(flow.keys[0][1]), UDP)
+        _owner, initiators_key = flow.keys[0]
+        to = self._matcher.dialed(client, *_destination(initiators_key), UDP)
         return any(fault.to.matches(to) for fault in candidates)
 
 

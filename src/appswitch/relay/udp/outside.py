@@ -16,7 +16,7 @@ from appswitch.relay.packets.packets import FourTuple, Packet, Reason
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.udp.conntrack import FlowParties, FlowTable, Hop
 from appswitch.relay.udp.recording import ConversationRecorder
-from appswitch.relay.udp.route_cache import CachedRoute
+from appswitch.relay.udp.route_cache import CachedRoute, OutsideRoute
 
 
 @dataclass(eq=False)
@@ -50,14 +50,14 @@ class Outside:
         else:
             hop = self._begin_direct(program, packet, now, to)
         if hop is not None:
-            if route is None or (outside := route.outside) is None or outside[0] is not decision:
+            if route is None or (outside := route.outside) is None or outside.decision is not decision:
                 server = outsider(packets.table_form(packet.destination), decision.names)
                 record = self._recorder.describe_outside(program, packet, decision)
-                outside = decision, FlowParties(program, server, packet.port), record
+                outside = OutsideRoute(decision, FlowParties(program, server, packet.port), record)
                 if route is not None:
                     route.outside = outside
-            _, hop.flow.parties, record = outside
-            self._recorder.went_outside(record)
+            hop.flow.parties = outside.parties
+            self._recorder.went_outside(outside.record)
         return hop
 
     def _begin_by_gateway(self, program: RelayProgram, sent: FourTuple, decision: ByGateway, now: float) -> Hop:

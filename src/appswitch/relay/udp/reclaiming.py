@@ -80,4 +80,7 @@ def loss_counter(flow: UdpFlow) -> str:
 
 
 def _has_remote_client(flow: UdpFlow) -> bool:
-    return isinstance(flow.peer, RemotePeer) and flow.keys[0][0] == REMOTE_OWNER and flow.expires_at == inf
+    if not isinstance(flow.peer, RemotePeer):
+        return False
+    initiator, _key = flow.keys[0]
+    return initiator == REMOTE_OWNER and flow.expires_at == inf

@@ -23,6 +23,14 @@ from appswitch.util.limits.bounded_dict import BoundedDict
 MAX_ROUTES = 1024
 
 
+class OutsideRoute(NamedTuple):
+    """A decision to go outside, with the parties of its conversations and their record for `appswitch flows`."""
+
+    decision: GoOutside
+    parties: FlowParties
+    record: Flow
+
+
 @dataclass(slots=True)
 class CachedRoute:
     """What the table says about a destination, and the containers that stand in for it (`Routes.detour`), if any."""
@@ -31,8 +39,7 @@ class CachedRoute:
     detour: list[tuple[EngineNamespace, bytes]]
     #: Set by `RouteCache.decide`, if it holds for further conversations.
     decision: Decision | None = None
-    #: For a decision to go outside: that decision, and its conversations' parties and record for `appswitch flows`.
-    outside: tuple[GoOutside, FlowParties, Flow] | None = None
+    outside: OutsideRoute | None = None
 
 
 class Precedent(NamedTuple):

@@ -157,7 +157,7 @@ def _live_cookies(view: View, kind: int, captured: Mapping[int, _Capture]) -> se
     cookies = set(captured)
     for entry in view.entries:
         if entry.container and kind in (INGRESS, EGRESS):  # look in the container engine's network namespace too
-            with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
+            with other_namespace.of_socket(entry.engine_socket), sock_diag.open_socket() as netlink:
                 cookies |= sock_diag.tcp_cookies(netlink)
     return cookies
 

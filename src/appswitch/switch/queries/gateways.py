@@ -24,6 +24,7 @@ class GatewayListing:
         self._gateways = {gateway.host: gateway for gateway in gateways.gateways(table.records, self._own_host)}
         published = list(gateways.publications(table.records, self._own_host))
         self._port_holders = {host: publication.holders(gateway, published) for host, gateway in self._gateways.items()}
+        #: By host, program, inner port and protocol.
         self._publications: defaultdict[tuple[str, int, int, int], list[Publication]] = defaultdict(list)
         for request in published:
             self._publications[request.host, request.program, request.port.inner, request.port.proto].append(request)

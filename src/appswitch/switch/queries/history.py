@@ -114,9 +114,9 @@ def _local_result(
     matching.sort(key=itemgetter(0))
     newest = matching[max(0, len(matching) - limit) :]
     if len(newest) == limit:
-        earliest = newest[0][0] if newest else now
+        earliest = next((timestamp for timestamp, _, _ in newest), now)
     lost, warnings = sum(reading.lost for reading in readings), []
-    oldest_times = (ring.records[0][0] if ring.records else now for ring in readings if ring.lost)
+    oldest_times = (ring.time_of(0) if ring.records else now for ring in readings if ring.lost)
     complete_since = max(oldest_times, default=0)  # no ring has overwritten a later record
     following = request.seen is not None  # the caller has a cursor
     if not following and complete_since > max(0, earliest):

@@ -117,7 +117,7 @@ def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Tr
     """Yield each distinct flow's load over the last `seconds`, or over the time that the ring buffer covers if less."""
     earliest = now - seconds * 1e9
     if reading.lost and reading.records:
-        oldest, newest = reading.records[0][0], reading.records[-1][0]  # nanoseconds since boot, as is `now`
+        oldest, newest = reading.time_of(0), reading.time_of(-1)  # nanoseconds since boot, as is `now`
         if oldest > earliest:
             seconds = max(1, max(now, newest) - oldest) / 1e9
     times = defaultdict(list)

@@ -202,7 +202,7 @@ def _without_first_tries(reading: Reading, reached: set[tuple[int | None, int]])
     tries = {
         key for key, flow in flows.items() if flow.rule == model.ONLY_IPV4 and (flow.program, flow.port) in reached
     }
-    return reading._replace(records=[record for record in reading.records if record[1] not in tries])
+    return reading._replace(records=[(at, key, value) for at, key, value in reading.records if key not in tries])
 
 
 def totals(directory: str) -> dict[tuple[str, str], list[int]]:

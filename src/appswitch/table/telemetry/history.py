@@ -110,7 +110,7 @@ def _storable(text: str) -> str:
 class Reading(NamedTuple):
     """What was read from the ring `id`, which has had `written` records. `lost` unseen ones were overwritten.
 
-    `records` has (time, key in `descriptions`, value), oldest first.
+    `records` has (time, key in `descriptions`, value), oldest first. They are plain tuples, as a ring has many.
     """
 
     id: str
@@ -118,6 +118,11 @@ class Reading(NamedTuple):
     records: list[tuple[int, int, int]]
     descriptions: dict[int, Any]
     lost: int
+
+    def time_of(self, index: int) -> int:
+        """Return the time of a record: 0 is the oldest, and -1 the newest."""
+        timestamp, _key, _value = self.records[index]
+        return timestamp
 
 
 def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:

@@ -126,7 +126,8 @@ class Outcomes(Recorder):
             self.audit(verdict, client, 0, row.label, (row.vip, row.port))
         allowed = [row for row, verdict in verdicts if verdict.allowed]
         if not allowed:
-            self.deny_at(client, rows[0], rule_prefix + verdicts[0][1].rule, per_datagram=per_datagram)
+            row, verdict = verdicts[0]
+            self.deny_at(client, row, rule_prefix + verdict.rule, per_datagram=per_datagram)
         return allowed
 
     def deny_at(self, client: Party, row: Service, rule: str, *, per_datagram: bool = False) -> None:

@@ -21,6 +21,7 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
+from typing import NamedTuple
 
 from appswitch.linux.events.acceptor import Acceptor
 from appswitch.linux.sockets import handshake_pause
@@ -48,8 +49,13 @@ from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
 
-#: An accepted socket, with the client's address and port.
-AcceptedClient = tuple[_socket.socket, str, int]
+
+class AcceptedClient(NamedTuple):
+    """An accepted socket, with the client's address and port."""
+
+    sock: _socket.socket
+    host: str
+    port: int
 
 
 @dataclass(slots=True, eq=False)
@@ -118,7 +124,7 @@ class PublishedPorts:
         """Yield the connections that wait for queue space."""
         for published in self._ports.values():
             if published.retained and published.retained_for:
-                yield published.retained[0].fileno(), *published.retained_for
+                yield published.retained.sock.fileno(), *published.retained_for
 
     def take_all(self, worker: Worker) -> None:
         """Let all clients of the full ports, which are about to close, wait for particular listeners."""
@@ -151,7 +157,7 @@ class PublishedPorts:
         handshake_pause.resume(published.sock.fileno())  # other workers may still serve it
         self._unwatch(worker, published)
         if published.retained is not None:
-            published.retained[0].close()
+            published.retained.sock.close()
         release(published.sock)
 
     def changed(self, worker: Worker, row: Service) -> None:
@@ -243,17 +249,16 @@ class PublishedPorts:
     def _on_accept(self, worker: Worker, published: PublishedPort, fd: int, address: tuple[str, int]) -> None:
         if published.retained and published.retained_for:  # only `take_all` accepts while a client is retained
             row, addresses = published.retained_for
-            with contextlib.closing(published.retained[0]) as earlier:
+            with contextlib.closing(published.retained.sock) as earlier:
                 published.retained = None
                 full_queue.put(worker, row, earlier.fileno(), addresses)
         sock = socket_of(fd)
         handshake_pause.resume(fd)
         reset_on_close(sock)
-        self._admit(worker, published, (sock, address[0], address[1]))
+        self._admit(worker, published, sock, address[0], address[1])
 
-    def _admit(self, worker: Worker, published: PublishedPort, accepted: AcceptedClient) -> bool:
+    def _admit(self, worker: Worker, published: PublishedPort, sock: _socket.socket, host: str, port: int) -> bool:
         """Deliver a connection. If all queues are full, retain it, stop accepting, and return False."""
-        sock, host, port = accepted
         client = pack(host)
         published.retained_for = None
         backends = self._backends(worker, published)
@@ -274,7 +279,7 @@ class PublishedPorts:
         if (full := deliver(worker, sock, client, ordered, addresses_for)) is None:  # delivered
             return True
         if full:
-            published.retained = accepted
+            published.retained = AcceptedClient(sock, host, port)
             ours = [row for row in full if worker.listeners.get(row.cookie)]
             awaited = (ours or full)[-1]
             published.retained_for = awaited, addresses_for(awaited)
@@ -294,9 +299,9 @@ class PublishedPorts:
         if published.retained is not None:
             retained = published.retained
             published.retained = None
-            if is_reset_and_empty(retained[0]):  # after a cut, it must not keep the port stopped
-                retained[0].close()
-            elif not self._admit(worker, published, retained):
+            if is_reset_and_empty(retained.sock):  # after a cut, it must not keep the port stopped
+                retained.sock.close()
+            elif not self._admit(worker, published, *retained):
                 return
         self._update_listening(worker, published)
 

@@ -80,5 +80,6 @@ def _allowed(
         worker.flows.audit(verdict, client, 0, row.label, (addresses.server, addresses.server_port))
     allowed = [row for row, verdict in verdicts if verdict.allowed]
     if rows and not allowed:
-        worker.flows.deny_at(named(client, addresses.client), rows[0], verdicts[0][1].rule)
+        row, verdict = verdicts[0]
+        worker.flows.deny_at(named(client, addresses.client), row, verdict.rule)
     return allowed

@@ -126,8 +126,10 @@ class Epolls:
         group = self._group(call.tid)
         if call.tid in self._creators:
             self._drop_creator(call.tid)
-        if group in self._censuses and self._known[group][0] != self._round:
-            self.refresh(call.tid, number, ours)
+        if group in self._censuses:
+            scanned_round, _ = self._known[group]
+            if scanned_round != self._round:
+                self.refresh(call.tid, number, ours)
         scanned_round, candidates = self._known.get(group, (0, []))
         previous, rescanned = candidates, scanned_round != self._round
         if rescanned:
@@ -146,7 +148,9 @@ class Epolls:
             if rescanned or not gone:
                 return matches
             if group in self._censuses and self.refresh(call.tid, number, ours):
-                return self._search(call, self._known[group][1], number, ours)[0]
+                _, candidates = self._known[group]
+                matches, _ = self._search(call, candidates, number, ours)
+                return matches
         # An epoll was closed or renumbered. Another process may have it through fork() or SCM_RIGHTS.
         if not rescanned and may_skip and self._should_skip_scan(group):
             return None

@@ -54,7 +54,7 @@ class SocketFinder:
 
     def last_holder(self) -> int:
         """Return the process in which the socket was last seen, or 0."""
-        return self._hints[0][0] if self._hints else 0
+        return next((pid for pid, _number in self._hints), 0)
 
     def readers(self) -> set[int]:
         """Return the threads that are blocked on the socket where it was last seen."""

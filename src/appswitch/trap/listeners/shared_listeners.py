@@ -108,7 +108,8 @@ class SharedListeners:
             )
             if rights:
                 (inode,) = _MESSAGE.unpack(data)
-                fd = int.from_bytes(rights[0][2], "little")
+                _level, _type, packed_fd = rights[0]
+                fd = int.from_bytes(packed_fd, "little")
                 self._start(_Shared(program, listener, fd, store, inode, find_holder(program, inode)))
                 return
         self._close_store(cookie, store)

@@ -41,7 +41,7 @@ class Recovery:
         self._arrivals = arrivals
         self._published = published
         self._extensions = extensions
-        self._call_state = _CallState(worker)
+        self._call_state = _CallState.inherit(worker)
         self._touched = TouchedLog(worker.settings.touched, worker.programs, worker.table.program)
         #: The descriptors that the supervisor held for the previous worker, by program and key.
         self._stored: dict[int, dict[str, list[int]]] = {}
@@ -175,7 +175,18 @@ class _CallState:
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self._path = f"{worker.settings.run_dir}/state/calls-{worker.settings.index}"
+        #: The cookies of the sockets whose connect() must fail, by the number of a program that is not restored yet.
         self._refused: dict[str, list[int]] = {}
+
+    @classmethod
+    def inherit(cls, worker: Worker) -> _CallState:
+        """Give a new worker the state that its predecessor has saved, if any, and remove the file."""
+        call_state = cls(worker)
+        call_state._load()
+        return call_state
+
+    def _load(self) -> None:
+        worker = self._worker
         with suppress(OSError, ValueError), open(self._path, encoding="ascii") as file:
             os.unlink(self._path)
             state = json.load(file)

@@ -91,11 +91,12 @@ class HandlerSearch:
             self._start_timer()
 
     def _start_timer(self) -> None:
-        while self._queue and self._due.get(self._queue[0][1]) != self._queue[0][0]:
-            heapq.heappop(self._queue)
-        if self._queue:
-            due = self._queue[0][0]
-            self._timer.start_at(due if self._credit else max(due, self._paused_until))
+        while self._queue:
+            due, number = self._queue[0]
+            if self._due.get(number) == due:
+                self._timer.start_at(due if self._credit else max(due, self._paused_until))
+                return
+            heapq.heappop(self._queue)  # it is outdated
 
     def _charge(self, seconds: float) -> None:
         """Take a scan's processor time from the credit, or pause the scans to stay within their share."""

@@ -28,25 +28,42 @@ from appswitch.trap.listeners.listener_options import MIN_TIMEOUT
 from appswitch.trap.program import as_int
 
 _NAMES = {number: name for name, number in NUMBERS.items()}
-#: Calls that wait for an event: the index of the timeout among their arguments, and their result when it expires.
+
+
+class _EventWait(NamedTuple):
+    """Describes a call that waits for an event."""
+
+    #: The position of the timeout among the call's arguments, or None if it has no timeout.
+    timeout_index: int | None
+    result_at_timeout: int
+
+
+class _SocketWait(NamedTuple):
+    """Describes an argument of a call that may be a socket, for which the call then waits."""
+
+    socket_index: int
+    timeout_option: int
+
+
 _WAITS = {
-    "epoll_wait": (3, 0),
-    "epoll_pwait": (3, 0),
-    "epoll_pwait2": (3, 0),
-    "io_getevents": (4, 0),
-    "rt_sigtimedwait": (2, -errno.EAGAIN),
-    "semtimedop": (3, -errno.EAGAIN),
-    "semop": (None, 0),
-    "io_uring_enter": (4, -errno.ETIME),  # it fails with EINTR only if it has submitted nothing
+    "epoll_wait": _EventWait(timeout_index=3, result_at_timeout=0),
+    "epoll_pwait": _EventWait(timeout_index=3, result_at_timeout=0),
+    "epoll_pwait2": _EventWait(timeout_index=3, result_at_timeout=0),
+    "io_getevents": _EventWait(timeout_index=4, result_at_timeout=0),
+    "rt_sigtimedwait": _EventWait(timeout_index=2, result_at_timeout=-errno.EAGAIN),
+    "semtimedop": _EventWait(timeout_index=3, result_at_timeout=-errno.EAGAIN),
+    "semop": _EventWait(timeout_index=None, result_at_timeout=0),
+    # It fails with EINTR only if it has submitted nothing.
+    "io_uring_enter": _EventWait(timeout_index=4, result_at_timeout=-errno.ETIME),
 }
 _IN_MILLISECONDS = ("epoll_wait", "epoll_pwait")
 _RECEIVING = ("read", "readv", "preadv2", "recvfrom", "recvmsg", "recvmmsg", "accept", "accept4")
 _SENDING = ("write", "writev", "pwritev2", "sendto", "sendmsg", "sendmmsg", "sendfile", "connect")
-#: Calls that can wait for a socket: the index of each argument that may be the socket, and the option with its timeout.
+#: The calls that can wait for a socket.
 _SOCKETS = {
-    **dict.fromkeys(_RECEIVING, ((0, SO_RCVTIMEO),)),
-    **dict.fromkeys(_SENDING, ((0, SO_SNDTIMEO),)),
-    "splice": ((0, SO_RCVTIMEO), (2, SO_SNDTIMEO)),
+    **dict.fromkeys(_RECEIVING, (_SocketWait(0, SO_RCVTIMEO),)),
+    **dict.fromkeys(_SENDING, (_SocketWait(0, SO_SNDTIMEO),)),
+    "splice": (_SocketWait(0, SO_RCVTIMEO), _SocketWait(2, SO_SNDTIMEO)),
 }
 #: The numbers of all calls that a signal can cut short.
 INTERRUPTIBLE = frozenset(NUMBERS[name] for name in (*_WAITS, *_SOCKETS) if name in NUMBERS)
@@ -92,10 +109,10 @@ class Transfer(NamedTuple):
 def interruption_of(tid: int, call: Registers) -> int:
     """Return the result that the kernel would give a trapped call if a signal arrived while it waits."""
     if call.number in (NR.connect, NR.accept, NR.accept4):
-        option = SO_SNDTIMEO if call.number == NR.connect else SO_RCVTIMEO
-        with suppress(OSError), _copy(tid, call.arguments[0]) as fd:
+        [wait] = _SOCKETS[_NAMES[call.number]]
+        with suppress(OSError), _copy(tid, call.arguments[wait.socket_index]) as fd:
             if os.get_blocking(fd):
-                timeout = view(fd).getsockopt(SOL_SOCKET, option, len(MIN_TIMEOUT))
+                timeout = view(fd).getsockopt(SOL_SOCKET, wait.timeout_option, len(MIN_TIMEOUT))
                 return -errno.EINTR if any(timeout) and timeout != MIN_TIMEOUT else -ERESTARTSYS
     return -ERESTARTNOINTR
 
@@ -108,10 +125,11 @@ def is_timed_epoll_wait(number: int, arguments: Sequence[int]) -> bool:
 def _is_timed_wait(number: int, arguments: Sequence[int]) -> bool:
     """Return whether a call waits for an event with a timeout, which would start again if the call were repeated."""
     name = _NAMES.get(number, "")
-    if name not in _WAITS or (index := _WAITS[name][0]) is None:
+    if name not in _WAITS or (index := _WAITS[name].timeout_index) is None:
         return False
     if name == "io_uring_enter":
-        return arguments[3] & (_EXT_ARG | _ABS_TIMER) == _EXT_ARG
+        _ring, _to_submit, _min_complete, flags, *_ = arguments
+        return flags & (_EXT_ARG | _ABS_TIMER) == _EXT_ARG
     return as_int(arguments[index]) >= 0 if name in _IN_MILLISECONDS else arguments[index] != 0
 
 
@@ -122,33 +140,38 @@ def timeout_of(tid: int, number: int, arguments: Sequence[int]) -> CallTimeout |
     """
     name = _NAMES[number]
     if name in _WAITS:
-        index, result = _WAITS[name]
-        argument = 0 if index is None else arguments[index]
-        if name == "io_uring_enter":
-            argument = _ring_timeout(tid, argument) if _is_timed_wait(number, arguments) else 0
-        if name in _IN_MILLISECONDS:
-            seconds = math.inf if as_int(argument) < 0 else as_int(argument) / 1e3
-        elif argument:
-            whole, nanoseconds = _TIMESPEC.unpack(procmem.read(tid, argument, _TIMESPEC.size))
-            seconds = whole + nanoseconds / 1e9
-        else:
-            seconds = math.inf
-        return CallTimeout(time.monotonic() + seconds, result)
+        seconds = _seconds_to_wait(tid, number, arguments)
+        return CallTimeout(time.monotonic() + seconds, _WAITS[name].result_at_timeout)
     deadlines = []
-    for index, option in _SOCKETS[name]:
-        with _copy(tid, arguments[index]) as fd:
+    for wait in _SOCKETS[name]:
+        with _copy(tid, arguments[wait.socket_index]) as fd:
             if stat.S_ISSOCK(os.fstat(fd).st_mode):
-                deadlines.append(deadline_of(view(fd), option))
+                deadlines.append(deadline_of(view(fd), wait.timeout_option))
     if name == "connect" and deadlines == [math.inf]:
         return None  # the kernel restarts it, so its EINTR is a worker's answer (`trap.transports.full_queue`)
     return CallTimeout(min(deadlines), -errno.EAGAIN) if deadlines else None
+
+
+def _seconds_to_wait(tid: int, number: int, arguments: Sequence[int]) -> float:
+    """Return the timeout of a call in `_WAITS`, which is infinite if it has none. Raises OSError."""
+    name = _NAMES[number]
+    index = _WAITS[name].timeout_index
+    if index is None or not _is_timed_wait(number, arguments):
+        return math.inf
+    if name in _IN_MILLISECONDS:
+        return as_int(arguments[index]) / 1e3
+    address = _ring_timeout(tid, arguments[index]) if name == "io_uring_enter" else arguments[index]
+    if not address:
+        return math.inf
+    seconds, nanoseconds = _TIMESPEC.unpack(procmem.read(tid, address, _TIMESPEC.size))
+    return float(seconds + nanoseconds / 1e9)
 
 
 def may_have_timeout(tid: int, number: int, arguments: Sequence[int]) -> bool:
     """Return whether `timeout_of` applies to a call and borrows no file, whose close() can block. Raises OSError."""
     if number not in INTERRUPTIBLE:
         return False
-    links = (f"/proc/{tid}/fd/{as_int(arguments[index])}" for index, _ in _SOCKETS.get(_NAMES[number], ()))
+    links = (f"/proc/{tid}/fd/{as_int(arguments[wait.socket_index])}" for wait in _SOCKETS.get(_NAMES[number], ()))
     return all(os.readlink(link).startswith(("socket:", "pipe:")) for link in links)
 
 
@@ -159,21 +182,26 @@ def _ring_timeout(tid: int, address: int) -> int:
 
 def parts_of(tid: int, call: Registers) -> deque[Transfer]:
     """Return a call for each buffer of a call that waits until it has transferred all of them. Raises OSError."""
-    name, (fd, address, size, fourth, *_) = _NAMES[call.number], call.arguments
+    name, (fd, *rest) = _NAMES[call.number], call.arguments
     if name == "sendfile":
-        return deque([Transfer(call.number, fd, size, fourth, source=address)])
-    control = 0
+        source, offset_address, count, *_ = rest
+        return deque([Transfer(call.number, fd, offset_address, count, source=source)])
+    # For a call with several buffers, `address` and `size` describe its array of struct iovec.
+    control_address = 0
     if name in ("write", "writev"):
+        address, size, *_ = rest
         number, flags = NR.write, 0
     elif name in ("sendto", "recvfrom"):
-        number, flags = call.number, as_int(fourth)
+        address, size, flags_argument, *_ = rest
+        number, flags = call.number, as_int(flags_argument)
     elif name in ("sendmsg", "recvmsg"):
-        number, flags = NR.sendto if name == "sendmsg" else NR.recvfrom, as_int(size)
-        address, size, control = _MSGHDR.unpack(procmem.read(tid, address, _MSGHDR.size))
+        header_address, flags_argument, *_ = rest
+        number, flags = NR.sendto if name == "sendmsg" else NR.recvfrom, as_int(flags_argument)
+        address, size, control_address = _MSGHDR.unpack(procmem.read(tid, header_address, _MSGHDR.size))
     else:
         return deque()
     # Ancillary data is sent with the first byte, but may be received with any.
-    if flags & ~_DIVISIBLE_FLAGS or (number == NR.recvfrom and (control or not flags & socket.MSG_WAITALL)):
+    if flags & ~_DIVISIBLE_FLAGS or (number == NR.recvfrom and (control_address or not flags & socket.MSG_WAITALL)):
         return deque()
     buffers = [(address, size)]
     if name in ("writev", "sendmsg", "recvmsg"):

@@ -10,7 +10,8 @@ a process again as it finds any other.
 
 import socket
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from enum import Enum, auto
 from functools import partial
 from typing import NamedTuple
 
@@ -23,31 +24,59 @@ from appswitch.model.serving import signal_handlers
 from appswitch.trap.signals import process_handlers
 from appswitch.trap.tracer import handler_probes, interrupts
 from appswitch.trap.tracer.debuggers import Debuggers
+from appswitch.trap.tracer.handler_probes import HandlerMasks
 from appswitch.trap.tracer.stopped_call import StoppedCall
 from appswitch.trap.tracer.stops import Stops
 from appswitch.trap.tracer.tracees import Tracees
 
 
+class _Phase(Enum):
+    """The state of a process whose threads the tracer has."""
+
+    KEPT = auto()  # all its threads are traced, and it is reviewed
+    LEAVING = auto()  # it has been released, but some of its threads are still attached
+
+
+class _Occasion(Enum):
+    """Why a thread is probed."""
+
+    FIRST = auto()  # the worker has named its process, or has passed the thread on
+    REVIEW = auto()  # a review of its kept process has asked for that
+
+
+class _Verdict(Enum):
+    """What follows from a probe."""
+
+    KEEP = auto()  # a handler lacks SA_RESTART, or may lack it
+    RELEASE = auto()  # all handlers have SA_RESTART
+    YIELD = auto()  # the process would be kept, but a debugger may be about to attach to it
+    UNDECIDED = auto()  # the probe has not confirmed the review, so the next review decides
+
+
 class _Probe(NamedTuple):
-    """The process of a thread that is to be probed. `signals` is the mask that its review has seen, if it had one."""
+    """A pending probe of a thread of the process `pid`."""
 
     pid: int
-    signals: int | None = None
+    occasion: _Occasion
+    #: For the occasion REVIEW, the mask of the handled signals that the review has seen.
+    reviewed_signals: int = 0
 
 
 @dataclass(slots=True)
 class _Process:
-    """A process that is traced with all its threads."""
+    """A process that is KEPT or LEAVING."""
 
-    #: The mask of the signals that it handled when it was last probed, or None if it has not been yet.
-    probed: int | None
-    #: The same at its last review.
-    signals: int = 0
+    #: The mask of the signals that it handled when it was last probed, or None before its first probe.
+    probed_signals: int | None
+    phase: _Phase = _Phase.KEPT
+    #: The mask of the signals that it handled at its last review.
+    reviewed_signals: int = 0
     reviews: int = 0
-    timer: int = 0
+    review_timer: int = 0
+    #: Whether it is a fork that is to be probed when it next stops for a signal.
     is_probed_at_signal: bool = False
-    #: Once it is released, its threads that are still attached.
-    leaving: set[int] | None = None
+    #: In the phase LEAVING, its threads that are still attached.
+    leaving_threads: set[int] = field(default_factory=set)
 
 
 class Examinations:
@@ -60,10 +89,11 @@ class Examinations:
         self._filters = filters
         self.interrupts = interrupts.DeferredInterrupts(timers)
         self.debuggers = Debuggers(timers, self._on_debuggers_exited)
+        #: The processes that are KEPT or LEAVING, by pid.
         self._processes: dict[int, _Process] = {}
         #: The threads that will be asked for their handlers at their next system call.
         self._probes: dict[int, _Probe] = {}
-        #: The process of each thread that is to be detached at its next stop.
+        #: An index of all `leaving_threads`, with the pid of each. They are detached at their next stop.
         self._leaving: dict[int, int] = {}
         #: The processes that were left to debuggers.
         self._yielded: set[int] = set()
@@ -80,10 +110,10 @@ class Examinations:
 
     def examine(self, pid: int) -> None:
         """Attach to a process that handles the signals of children or timers. Raises OSError."""
-        if self.debuggers:  # one may be about to attach to it
+        if self.debuggers:  # a debugger may be about to attach to it
             self._yielded.add(pid)
         elif self._has_probe(pid):
-            pass
+            pass  # its examination has begun
         elif pid in self._processes or pid in self._tracees.threads or not self._tracees.is_selective:
             self._keep(pid, None)
             self._tracees.attach_process(pid)
@@ -99,7 +129,7 @@ class Examinations:
     def attach_for_probe(self, tid: int, pid: int) -> None:
         """Attach to one thread of a process, which is probed after its next stop. Raises OSError."""
         self._tracees.attach_thread(tid)
-        self._probes[tid] = _Probe(pid)
+        self._probes[tid] = _Probe(pid, _Occasion.FIRST)
 
     def report_untraced(self) -> None:
         """Name to the worker each of the program's processes that it may want examined."""
@@ -111,16 +141,16 @@ class Examinations:
         """Stop the threads that a review has asked for, now that the worker expects interrupted calls."""
         if (process := self._processes.get(pid)) is None or self._has_probe(pid):
             return
-        if process.leaving is not None or not process.signals:
+        if process.phase is _Phase.LEAVING or not process.reviewed_signals:
             self._release(pid)
         elif (tid := interrupts.quickest_thread(pid)) in self._tracees.threads:
-            self._probes[tid] = _Probe(pid, process.signals)
+            self._probes[tid] = _Probe(pid, _Occasion.REVIEW, process.reviewed_signals)
             self.interrupts.request(tid)
 
     # the threads' events ----------------------------------------------------------------------------
 
     def on_new_thread(self, tid: int) -> None:
-        """Schedule the first review of a fork. That review ends the series if it is only a thread."""
+        """Schedule the first review of a fork. If the child is only a thread, that review forgets it."""
         if self._tracees.is_selective and tid not in self._processes:
             self._keep(tid, None)
 
@@ -129,8 +159,8 @@ class Examinations:
         process = self._processes.get(tid)
         if process is not None and process.is_probed_at_signal and number in signal_handlers.RECURRING_SIGNALS:
             process.is_probed_at_signal = False
-            if process.leaving is None and not self._has_probe(tid):
-                self._probes[tid] = _Probe(tid, process.signals)
+            if process.phase is _Phase.KEPT and not self._has_probe(tid):
+                self._probes[tid] = _Probe(tid, _Occasion.REVIEW, process.reviewed_signals)
 
     def probe(self, tid: int, stops: Stops) -> bool:
         """Ask a thread at the entry of a call for its handlers. Return False if the caller must detach from it."""
@@ -149,43 +179,59 @@ class Examinations:
         """Forget a thread that has exited, has called exec, or was detached."""
         self._probes.pop(tid, None)
         self.interrupts.forget(tid)
-        if (pid := self._leaving.pop(tid, None)) is None:
-            if (process := self._processes.get(tid)) is not None and process.leaving is None:
-                self._forget(tid)
-        elif (leaving := self._processes[pid].leaving) is not None:
-            leaving.discard(tid)
-            if not leaving:
+        if (pid := self._leaving.pop(tid, None)) is not None:
+            remaining = self._processes[pid].leaving_threads
+            remaining.discard(tid)
+            if not remaining:
                 self._release(pid)  # it may have started more threads meanwhile
+        elif (process := self._processes.get(tid)) is not None and process.phase is _Phase.KEPT:
+            self._forget(tid)  # it was the main thread
 
     # verdicts ---------------------------------------------------------------------------------------
 
-    def _conclude(self, tid: int, probe: _Probe, handlers: handler_probes.HandlerMasks | None) -> bool:
-        """Keep or release the process of a probed thread, and return whether it is kept."""
-        pid = probe.pid
-        if probe.signals is not None and (handlers is None or handlers.handled != probe.signals):
-            return True  # a handler with SA_RESETHAND is gone for a moment, so leave this to the next review
-        is_kept = handlers is None or handlers.handled != handlers.restarting or not self._tracees.is_selective
-        if is_kept and self.debuggers and pid not in self._processes:
-            self._yielded.add(pid)
-            return False
-        if is_kept and probe.signals is not None:
-            if (process := self._processes.get(pid)) is not None:
-                process.probed = probe.signals
-        elif is_kept:
-            with suppress(OSError):  # it has left the program meanwhile
-                self._tracees.extend_to_process(tid)
-            self._keep(pid, None if handlers is None else handlers.handled)
+    def _verdict(self, probe: _Probe, handlers: HandlerMasks | None) -> _Verdict:
+        """Judge the result of a probe. `handlers` is None if the thread could not be asked."""
+        if probe.occasion is _Occasion.REVIEW and (handlers is None or handlers.handled != probe.reviewed_signals):
+            return _Verdict.UNDECIDED  # a handler with SA_RESETHAND is gone for a moment
+        if handlers is not None and handlers.handled == handlers.restarting and self._tracees.is_selective:
+            return _Verdict.RELEASE
+        if self.debuggers and probe.pid not in self._processes:
+            return _Verdict.YIELD
+        return _Verdict.KEEP
+
+    def _conclude(self, tid: int, probe: _Probe, handlers: HandlerMasks | None) -> bool:
+        """Act on the verdict of a probe, and return whether the probed thread stays attached."""
+        verdict = self._verdict(probe, handlers)
+        match verdict:
+            case _Verdict.KEEP:
+                self._keep_probed(tid, probe, handlers)
+                self._report_examined(probe.pid, handlers, is_kept=True)
+            case _Verdict.RELEASE:
+                self._report_examined(probe.pid, handlers, is_kept=False)
+                if probe.pid in self._processes:
+                    self._release(probe.pid, stopped=tid)
+            case _Verdict.YIELD:
+                self._yielded.add(probe.pid)
+        return verdict in (_Verdict.KEEP, _Verdict.UNDECIDED)
+
+    def _report_examined(self, pid: int, handlers: HandlerMasks | None, *, is_kept: bool) -> None:
         restarting = 0 if handlers is None else handlers.restarting
         protocol.send(self._link, TracerPacket(protocol.EXAMINED, pid, restarting, call=is_kept))
-        if not is_kept and pid in self._processes:
-            self._release(pid, stopped=tid)
-        return is_kept
 
-    def _keep(self, pid: int, probed: int | None) -> None:
+    def _keep_probed(self, tid: int, probe: _Probe, handlers: HandlerMasks | None) -> None:
+        """After a first probe, attach to the process's other threads. After a later one, only note the result."""
+        if probe.occasion is _Occasion.FIRST:
+            with suppress(OSError):  # it has left the program meanwhile
+                self._tracees.extend_to_process(tid)
+            self._keep(probe.pid, None if handlers is None else handlers.handled)
+        elif (process := self._processes.get(probe.pid)) is not None:
+            process.probed_signals = probe.reviewed_signals
+
+    def _keep(self, pid: int, probed_signals: int | None) -> None:
         """Start the reviews of a process anew, and stop releasing it."""
         self._forget(pid)
         if self._tracees.is_selective:
-            self._processes[pid] = _Process(probed)
+            self._processes[pid] = _Process(probed_signals)
             self._schedule(pid)
 
     def _release(self, pid: int, stopped: int = 0) -> None:
@@ -196,15 +242,16 @@ class Examinations:
             protocol.send(self._link, TracerPacket(protocol.RELEASED, pid))
             return
         process = self._processes[pid]
-        process.leaving = threads | (process.leaving or set())
+        process.phase = _Phase.LEAVING
+        process.leaving_threads |= threads
         self._leaving |= dict.fromkeys(threads, pid)
         for tid in threads - {stopped}:
             self.interrupts.request(tid)
 
     def _forget(self, pid: int) -> None:
         if (process := self._processes.pop(pid, None)) is not None:
-            self._timers.cancel(process.timer)
-            for tid in process.leaving or ():
+            self._timers.cancel(process.review_timer)
+            for tid in process.leaving_threads:
                 del self._leaving[tid]
                 self.interrupts.cancel(tid)
 
@@ -216,27 +263,30 @@ class Examinations:
     def _schedule(self, pid: int) -> None:
         process = self._processes[pid]
         interval = signal_handlers.review_interval(process.reviews)
-        process.timer = self._timers.call_later(interval, partial(self._review, pid))
+        process.review_timer = self._timers.call_later(interval, partial(self._review, pid))
 
     def _review(self, pid: int) -> None:
         process = self._processes[pid]
-        if not self._tracees.is_selective or (not process.reviews and status_numbers(pid, b"Tgid:") != [pid]):
+        if not self._tracees.is_selective or (not process.reviews and not _is_main_thread(pid)):
             self._forget(pid)
             return
         process.reviews += 1
         self._schedule(pid)
-        if process.leaving is not None or self._needs_stop(pid, process):  # another stop may have consumed its last
+        # A leaving process is stopped again, because another stop may have consumed the request to stop.
+        if process.phase is _Phase.LEAVING or self._needs_stop(pid, process):
             protocol.send(self._link, TracerPacket(protocol.PREPARE, pid))
 
     def _needs_stop(self, pid: int, process: _Process) -> bool:
         """Read which signals a process handles, and return whether it is to be released or probed."""
         if self._has_probe(pid) or (snapshot := process_handlers.read(pid)) is None:
             return False
-        process.signals = snapshot.handlers.signals
+        process.reviewed_signals = snapshot.handlers.signals
         process.is_probed_at_signal = snapshot.is_fork
-        if not process.signals:
+        if not process.reviewed_signals:
             return True
-        is_due = signal_handlers.is_probe_due(process.signals, process.probed, process.reviews, snapshot.is_fork)
+        is_due = signal_handlers.is_probe_due(
+            process.reviewed_signals, process.probed_signals, process.reviews, snapshot.is_fork
+        )
         return is_due and handler_probes.can_ask(pid, self._filters)
 
     # debuggers --------------------------------------------------------------------------------------
@@ -251,3 +301,7 @@ class Examinations:
         while self._yielded:
             with suppress(OSError):  # it has exited
                 self.examine(self._yielded.pop())
+
+
+def _is_main_thread(tid: int) -> bool:
+    return status_numbers(tid, b"Tgid:") == [tid]

@@ -46,8 +46,9 @@ def prepare(worker: Worker, program: TrappedProgram, destination: bytes, port: i
     flow = flow_of(worker, program, destination, port).decided(decision)
     if flow.verdict != ALLOWED or program.network.is_filtered():
         return None  # each such connect needs an audit entry, or the container's current firewall rules
+    _, first_entry = entries[0]
     plan = EgressPlan(
-        entry=entries[0][1],
+        entry=first_entry,
         names=tuple(entry.dependencies.names for _, entry in entries if entry.dependencies.names is not None),
         flow=flow,
         source=egress.shown_source(program, destination),

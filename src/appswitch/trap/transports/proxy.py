@@ -18,6 +18,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cache
 from itertools import islice
+from typing import NamedTuple
 
 from appswitch.linux.events.timers import Timer, Timers
 from appswitch.linux.sockets import tcp
@@ -58,8 +59,14 @@ MAX_ABANDONED = 256
 #: A new connect checks this many of the oldest connects and of the newest for whether the program has closed them.
 _CHECKED_CONNECTS = 4
 
-#: A program, its proxy's address, and the name and port in the request.
-_Target = tuple[TrappedProgram, bytes, str, int]
+
+class _Target(NamedTuple):
+    """What a tunnel is for: a program, its proxy's address, and the name and port in the request."""
+
+    program: TrappedProgram
+    proxy: bytes
+    name: str
+    port: int
 
 
 @cache
@@ -104,7 +111,8 @@ class ProxyConnect:
 
     @property
     def _target(self) -> _Target:
-        return self._program, self._address, self._decision.host, self._connect.end.peer[1]
+        _, port = self._connect.end.peer
+        return _Target(self._program, self._address, self._decision.host, port)
 
     def start(self) -> None:
         if (address := self._server.address) is not None:

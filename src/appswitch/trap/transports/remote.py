@@ -236,7 +236,8 @@ def resumed(
         dialer = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
     else:
         translate, first = translation
-        targets = dict.fromkeys(rows, (reach.destination, translate.service.endpoints[first][1]))
+        _, endpoint_port = translate.service.endpoints[first]
+        targets = dict.fromkeys(rows, (reach.destination, endpoint_port))
         upcoming = islice(later_choices(translation, end.peer, partial(worker.decide, program)), MAX_FAILOVERS)
         targets |= _failover_targets(upcoming, reach, host_family(end.family, rows))
         dialer = _EndpointsConnect(worker, end.family, targets, end.local, party)

@@ -86,7 +86,7 @@ class Inventory:
     def _connections_to_domains(self, *policies: Policy | None) -> Iterator[PolicyQuery]:
         """Yield a connection from each client to each domain that a rule names, at the rule's first port."""
         targets = dict.fromkeys(
-            (outsider(b"", (pattern,)), rule.ports[0][0] if rule.ports else 0, rule.protocol or TCP)
+            (outsider(b"", (pattern,)), next((first for first, _last in rule.ports), 0), rule.protocol or TCP)
             for policy in policies
             if policy is not None and policy.rules.has_domains
             for rule in policy.rules

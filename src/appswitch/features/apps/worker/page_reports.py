@@ -17,6 +17,7 @@ class PageReports:
     def __init__(self, worker: Worker, supervisor: SupervisorLink) -> None:
         self._worker = worker
         self._supervisor = supervisor
+        #: The user, file and runner of each copy that was reported within the last `_INTERVAL`.
         self._recent: set[tuple[int, str, str]] = set()
 
     def report(self, copy: RankedCopy, page_port: int, host_port: int) -> None:

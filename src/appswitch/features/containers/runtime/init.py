@@ -98,7 +98,8 @@ def confine(
     if not reply.isdigit():  # the reply is the listener's descriptor number, or an error message
         problem = reply.decode(errors="replace").strip() or f"{NAME} has exited, or does not answer"
         raise Refusal(f"{problem}: see the container's limits and security options, or run it with runc")
-    pid, _, _ = _CREDENTIALS.unpack(ancillary[0][2])
+    _level, _type, credentials = ancillary[0]
+    pid, _uid, _gid = _CREDENTIALS.unpack(credentials)
     return pid, copy_from(pid, int(reply))
 
 

@@ -47,7 +47,7 @@ def inherit_limits(options: ContainerOptions, path: str | None, running: Sequenc
     if not (path and any(entry.options.egress_allow or entry.chose_egress for entry in running)):
         return options
     inode = os.stat(path).st_ino
-    first = next((entry for entry in running if namespace.of_socket(entry.fds["engine"][0]) == inode), None)
+    first = next((entry for entry in running if namespace.of_socket(entry.engine_socket) == inode), None)
     if first is None or first.container is None or first.container.in_pod:
         return options
     if first.chose_egress and not first.container.plain and first.options.egress != "allow":
@@ -80,7 +80,7 @@ def handover(pid: int, listener: int, sibling: ProgramEntry, sysctls: Mapping[st
 def has_only_siblings(path: str, running: Sequence[ProgramEntry], *, in_pod: bool) -> bool:
     """Return whether containers run in the engine's network namespace at `path`, and none of them natively."""
     inode = os.stat(path).st_ino
-    if not any(namespace.of_socket(entry.fds["engine"][0]) == inode for entry in running):
+    if not any(namespace.of_socket(entry.engine_socket) == inode for entry in running):
         return False
     mounts = set()
     for pid in procfs.processes():

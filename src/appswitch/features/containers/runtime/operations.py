@@ -209,7 +209,7 @@ class _RuntimeCall:
             for entry in self._containers:
                 with suppress(FileNotFoundError):
                     if os.path.samefile(path, f"/proc/{entry.pid}/ns/net"):
-                        return spec.with_network(config, network.namespace_path(entry.fds["engine"][0]))
+                        return spec.with_network(config, network.namespace_path(entry.engine_socket))
         return config
 
     def _mode(

@@ -309,7 +309,7 @@ def _update_device(entry: ProgramEntry, before: Container, now: Container, gatew
     if old == new and not now.engine_first:
         return
     try:
-        wanted = network.interfaces(entry.fds["engine"][0])
+        wanted = network.interfaces(entry.engine_socket)
         with other_namespace.of_socket(entry.diags.queries), netlink.RouteSocket() as route:
             index = socket.if_nametoindex(DEVICE)
             imitates_engine = socket.if_indextoname(index) != DEVICE

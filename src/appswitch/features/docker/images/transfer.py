@@ -39,7 +39,7 @@ def forward(
         except (OSError, h11.RemoteProtocolError) as error:
             raise engine.silence(error) from None
         if stream.status >= 400:
-            stream.whole().json()
+            stream.whole().raise_if_failed()
         yield stream
 
 

@@ -84,7 +84,7 @@ class Seeder:
         requests = {name: state.waiting[name] for name in wanted} | {name: each for name, (each, _) in batch.items()}
         self._update(lambda now: now._replace(waiting={**requests, **now.waiting}))
         for request in requests.values():  # this leaves an existing volume as it is
-            self._engine.request(ApiCall("POST", "", (VOLUMES, "create")), request).json()
+            self._engine.request(ApiCall("POST", "", (VOLUMES, "create")), request).raise_if_failed()
         if state.source and (unmatched := [name for name in wanted if name not in batch]):
             client.tell(f"{state.source.name} has no volume that matches {self._shown(unmatched)}, which starts empty")
         if state.source and batch:
@@ -144,7 +144,7 @@ class Seeder:
             copier.await_all(self._engine, self._settings)
         for name in state.copying:
             if (reply := self._engine.request(ApiCall("DELETE", "", (VOLUMES, name)))).status != 404:
-                reply.json()
+                reply.raise_if_failed()
         if state.copying:
             self._update(lambda now: now._replace(copying=()))
 

@@ -50,7 +50,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 program_namespace = namespace_setup.build(plan._replace(kernel_generator=True))
                 namespace_setup.add_link_local_to_loopback(plan)  # the only scope that the host's sockets can report
                 diags = confine.diag_sockets()
-                gid = plan.ids[1][0] if plan.ids else os.getegid()
+                _uid, (gid, *_) = plan.ids or (os.geteuid(), [os.getegid()])
                 for diag in diags:  # they tell the switch the program's group
                     os.fchown(diag, -1, gid)
                 namespace_inode = procfs.network_namespace(os.getpid())

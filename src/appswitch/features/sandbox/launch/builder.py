@@ -30,7 +30,7 @@ def main(arguments: list[str]) -> int:
         if not os.read(channel, 1):
             return 0  # the launcher leaves the start to Python
         values = values_of(arguments[6:-1])
-        sandbox = Sandbox(SandboxRequest(values), own_environment.read(), program, run_dir, fds)
+        sandbox = Sandbox.plan(SandboxRequest(values), own_environment.read(), program, run_dir, fds)
         account_lines = accounts.missing_lines(*accounts.own_ids(), is_sandbox=True)
         libc.call_named(os.setns, launcher, os.CLONE_NEWUSER | os.CLONE_NEWNS)
         if account_lines:

@@ -25,45 +25,69 @@ _SIGNALS_WARNING = (
 )
 
 
-class Sandbox:
-    """One sandbox, planned from the host's files as they are now. Raises SandboxError.
+def _program_environment(request: SandboxRequest, survey: Survey, outside: dict[bytes, bytes]) -> dict[bytes, bytes]:
+    """Return the environment of the program in the sandbox, given the user's own, from `outside`."""
+    environment = {name.encode(): value.encode() for name, value in survey.variables.items()}
+    environment |= variables.filtered(outside, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
+    if survey.lasting_home is not None:
+        environment[b"HOME"] = os.fsencode(survey.lasting_home.folder)
+        for name in XDG_FOLDERS.keys() - request.pass_env:
+            environment.pop(name.encode(), None)
+        if b"PATH" in outside:
+            extended = with_own_commands(os.fsdecode(outside[b"PATH"]), survey.home, survey.lasting_home.folder)
+            environment[b"PATH"] = os.fsencode(extended)
+    if request.env_prefix:
+        environment |= variables.unprefixed(outside, request.env_prefix)
+    return environment
 
-    `environment` is the user's, `program` the file to execute or "", and `run_dir` the directory of the switch.
-    `fds` come from `open_descriptors`.
-    """
+
+class Sandbox:
+    """One sandbox, as `plan` has laid it out."""
 
     def __init__(
-        self, request: SandboxRequest, environment: dict[bytes, bytes], program: str, run_dir: str, fds: list[int]
+        self,
+        request: SandboxRequest,
+        survey: Survey,
+        mounts: dict[str, str],
+        environment: dict[bytes, bytes],
+        program: str,
+        run_dir: str,
+        fds: list[int],
     ) -> None:
         self.fds = fds
-        decoded = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
-        self._workdir = request.workdir
-        self._program = "" if request.workdir else program
-        survey = Survey(request, decoded, self._program, run_dir)
-        self._working_folder = survey.working_folder
-        self._layout = survey.layout
-        self._mounts = survey.layout.mounts()
-        self._run_dir, run_dir_links = _resolve_run_dir(run_dir)
-        self._layout.links |= run_dir_links
         #: The program's environment.
-        self.environment = {name.encode(): value.encode() for name, value in survey.variables.items()}
-        self.environment |= variables.filtered(environment, request.pass_env) | {b"HOME": os.fsencode(survey.home)}
-        self._lasting_home = survey.lasting_home
-        if self._lasting_home is not None:
-            self.environment[b"HOME"] = os.fsencode(self._lasting_home.folder)
-            for name in XDG_FOLDERS.keys() - request.pass_env:
-                self.environment.pop(name.encode(), None)
-            if "PATH" in decoded:
-                extended = with_own_commands(decoded["PATH"], survey.home, self._lasting_home.folder)
-                self.environment[b"PATH"] = os.fsencode(extended)
-        if request.env_prefix:
-            self.environment |= variables.unprefixed(environment, request.env_prefix)
-        if search_path := self.environment.get(b"PATH"):
-            self._layout.files[f"{survey.real_home}/{LOGIN_SCRIPT}"] = login_script(os.fsdecode(search_path))
-        self._warnings = [] if request.is_of_application else survey.warnings  # `app up` prints them once
-        self._shares_processes = request.shares_processes
+        self.environment = environment
         #: The lasting home, or "".
         self.home = survey.layout.home
+        self._workdir = request.workdir
+        self._program = program
+        self._run_dir = run_dir
+        self._working_folder = survey.working_folder
+        self._layout = survey.layout
+        self._mounts = mounts
+        self._lasting_home = survey.lasting_home
+        self._warnings = [] if request.is_of_application else survey.warnings  # `app up` prints them once
+        self._shares_processes = request.shares_processes
+
+    @classmethod
+    def plan(
+        cls, request: SandboxRequest, environment: dict[bytes, bytes], program: str, run_dir: str, fds: list[int]
+    ) -> Sandbox:
+        """Plan a sandbox from the host's files as they are now, and create its lasting home. Raises SandboxError.
+
+        `environment` is the user's, `program` the file to execute or "", and `run_dir` the directory of the switch.
+        `fds` come from `open_descriptors`.
+        """
+        decoded = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
+        program = "" if request.workdir else program
+        survey = Survey.take(request, decoded, program, run_dir)
+        mounts = survey.layout.mounts()
+        real_run_dir, run_dir_links = _resolve_run_dir(run_dir)
+        survey.layout.links |= run_dir_links
+        inside = _program_environment(request, survey, environment)
+        if search_path := inside.get(b"PATH"):
+            survey.layout.files[f"{survey.real_home}/{LOGIN_SCRIPT}"] = login_script(os.fsdecode(search_path))
+        return cls(request, survey, mounts, inside, program, real_run_dir, fds)
 
     def enter(self, *, shares_terminal: bool) -> list[str]:
         """Confine this process irreversibly, and return warnings for the user. Raises SandboxError.

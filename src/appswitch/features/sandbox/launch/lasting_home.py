@@ -59,35 +59,52 @@ def create(folder: str) -> None:
         raise SandboxError(f"--home {folder} is not a folder that you can write: change its mode, or name another")
 
 
-class LastingHome:
-    """The set-up of the lasting home `folder`, planned from a finished layout.
+def plan_links(
+    folder: str, layout: SandboxLayout, environment: dict[str, str], real_home: str, closed: str
+) -> dict[str, str]:
+    """Return the target of each link that the lasting home `folder` needs, by the link's path in the home.
 
-    `real_home` is the real path of the user's own, and `closed` a read-only folder around the project, or "".
+    This reads the host's files, and needs a finished layout. `real_home` is the real path of the user's own home, and
+    `closed` a read-only folder around the project, or "".
     """
+    shown = _shown_paths(layout, real_home, closed)
+    # The real folder behind each folder of the home. It differs where the user keeps one elsewhere, as ~/.config.
+    places = {"": real_home}
+    for link in layout.links:
+        if layout.is_visible(target := os.path.realpath(link)):
+            shown.append(link)
+        elif link.startswith(f"{real_home}/"):
+            places[link.removeprefix(f"{real_home}/")] = target
+    for variable, place in homes.XDG_FOLDERS.items():
+        if environment.get(variable, "").startswith("/"):
+            places[place] = os.path.realpath(environment[variable])
+    return homes.links(shown, places, folder)
 
-    def __init__(
-        self, folder: str, layout: SandboxLayout, environment: dict[str, str], real_home: str, closed: str
-    ) -> None:
+
+def _shown_paths(layout: SandboxLayout, real_home: str, closed: str) -> list[str]:
+    """Return the host's paths that the sandbox shows.
+
+    A read-only folder of commands, such as ~/.local/bin, is replaced by its entries. Each then gets a link of its own,
+    and the program can install further commands beside those links.
+    """
+    shown = [*filter(layout.is_visible, {*layout.entries, *layout.offered}), *layout.copies]
+    if closed and not homes.is_used_by_tools(closed, real_home):
+        shown.append(closed)
+    for commands in (f"{real_home}/{name}" for name in homes.COMMAND_FOLDERS):
+        if commands in shown and layout.access(commands) == READ and not layout.is_granted(commands):
+            shown.remove(commands)
+            shown += [entry.path for entry in paths.list_folder(commands)]
+    return shown
+
+
+class LastingHome:
+    """The set-up of the lasting home `folder`. `links` is the result of `plan_links`."""
+
+    def __init__(self, folder: str, layout: SandboxLayout, real_home: str, links: dict[str, str]) -> None:
         self.folder = folder
         self._layout = layout
         self._real_home = real_home
-        shown = [*filter(layout.is_visible, {*layout.entries, *layout.offered}), *layout.copies]
-        if closed and not homes.is_used_by_tools(closed, real_home):
-            shown.append(closed)
-        for commands in (f"{real_home}/{name}" for name in homes.COMMAND_FOLDERS):
-            if commands in shown and layout.access(commands) == READ and not layout.is_granted(commands):
-                shown.remove(commands)
-                shown += [entry.path for entry in paths.list_folder(commands)]
-        places = {"": real_home}
-        for link in layout.links:
-            if layout.is_visible(target := os.path.realpath(link)):
-                shown.append(link)
-            elif link.startswith(f"{real_home}/"):
-                places[link[len(real_home) + 1 :]] = target
-        for variable, place in homes.XDG_FOLDERS.items():
-            if environment.get(variable, "").startswith("/"):
-                places[place] = os.path.realpath(environment[variable])
-        self._links = homes.links(shown, places, folder)
+        self._links = links
 
     def prepare(self, private_dir: str) -> list[str]:
         """Add the links and the login script, and return warnings. Call this in the sandbox's root. Raises OSError."""
@@ -96,12 +113,17 @@ class LastingHome:
             mounts.mount_over("/etc/passwd", f"{private_dir}/{homes.PASSWD_COPY}")
         _create_file(f"{self.folder}/{homes.LOGIN_SCRIPT}", homes.lasting_login_script(self._real_home))
         self._remove_old_links()
-        return [
-            f"the sandbox's home has its own ~/{name}, so programs will not find {target} there: remove "
-            f"{self.folder}/{name}"
-            for name, target in self._links.items()
-            if not self._add_link(name, target) and self._layout.is_granted(target) and not self._cover(name, target)
-        ]
+        warnings = []
+        for name, target in self._links.items():
+            if self._add_link(name, target) or not self._layout.is_granted(target):
+                continue
+            # The user has asked for this path, but the home has a file of its own in the link's place.
+            if not self._cover(name, target):
+                warnings.append(
+                    f"the sandbox's home has its own ~/{name}, so programs will not find {target} there: remove "
+                    f"{self.folder}/{name}"
+                )
+        return warnings
 
     def _remove_old_links(self) -> None:
         """Remove the links that only the last start needed, and record today's. A running sandbox keeps its own."""

@@ -22,15 +22,10 @@ _SPARE_HOME = "/home/sandbox"
 
 
 class Survey:
-    """The layout of one sandbox. Raises SandboxError.
+    """The layout of one sandbox, which `take` works out."""
 
-    `environment` is the user's, `program` the file to execute or "", and `run_dir` the directory of the switch.
-    `folder` is the real path from which `run` will start, if this survey is only a preview. It then creates no home.
-    """
-
-    def __init__(
-        self, request: SandboxRequest, environment: dict[str, str], program: str, run_dir: str, folder: str = ""
-    ) -> None:
+    def __init__(self, request: SandboxRequest, environment: dict[str, str], run_dir: str, folder: str) -> None:
+        """Find the user's folders, and begin with an empty layout."""
         self._request = request
         self._environment = environment
         self.working_folder = folder or _working_folder()
@@ -40,13 +35,36 @@ class Survey:
         self._own_files = OwnFiles(environment, self.home, run_dir)
         self._top = surroundings.repository_top(self.working_folder, self.real_home)
         self._temporary = self._temporary_folders()
+        #: The variables that name private folders.
+        self._private_names: list[str] = []
+        self.lasting_home: LastingHome | None = None
+        self.warnings: list[str] = []
+        #: The variables that the sandbox sets, unless the user passes others of these names.
+        self.variables: dict[str, str] = {}
+
+    @classmethod
+    def take(
+        cls, request: SandboxRequest, environment: dict[str, str], program: str, run_dir: str, folder: str = ""
+    ) -> Survey:
+        """Look at the host's files, and create the sandbox's lasting home if it is missing. Raises SandboxError.
+
+        `environment` is the user's, `program` the file to execute or "", and `run_dir` the directory of the switch.
+        `folder` is the real path from which `run` will start, if this survey is only a preview. It then creates no
+        home for the project.
+        """
+        survey = cls(request, environment, run_dir, folder)
+        survey._fill_layout(program, is_preview=bool(folder))
+        return survey
+
+    def _fill_layout(self, program: str, *, is_preview: bool) -> None:
+        request, environment = self._request, self._environment
         layouts.check_working_folder(self.working_folder, _real_homes(self.home, self.working_folder), self._temporary)
 
         home_folder = self._add_requested(request)
-        if request.home is None and not folder:
+        if request.home is None and not is_preview:
             home_folder = self._add_project_home()
         self.layout.home = home_folder
-        #: The variables that name private folders. A lasting home takes the place of those that are not passed.
+        # A lasting home takes the place of the XDG folders whose variables are not passed.
         self._private_names = [
             name
             for name in variables.PRIVATE_FOLDERS
@@ -81,11 +99,10 @@ class Survey:
             surroundings.refuse_writes(self.layout, folder, self._named_folders(*self._private_names))
         if request.home != NO_HOME:
             surroundings.close_real_home(self.layout, self.real_home, self.working_folder)
-        self.lasting_home: LastingHome | None = None
         if home_folder:
-            self.lasting_home = LastingHome(home_folder, self.layout, environment, self.real_home, closed)
+            links = lasting_home.plan_links(home_folder, self.layout, environment, self.real_home, closed)
+            self.lasting_home = LastingHome(home_folder, self.layout, self.real_home, links)
         repositories.filter_settings()
-        #: The variables that the sandbox sets, unless the user passes others of these names.
         self.variables = repositories.variables | repositories.add_guards()
 
     def _add_requested(self, request: SandboxRequest) -> str:

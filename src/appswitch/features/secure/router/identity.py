@@ -2,6 +2,17 @@
 
 They are its private keys and its copy of the *ledger*, the signed statements about who is a member. An *admin* host
 also has the certificate authority's key and the join tokens that it has issued.
+
+The object is the working copy, and the file changes only in `save`. A change of the authority is the exception: it is
+saved first, from a draft, so that a full disk leaves both the file and the object with the former authority.
+
+A certified host is in one of three states:
+
+    member      The ledger lists it (`is_member`). Only then does it have `peers`.
+    removed     The ledger has its removal, or gives its name to another host.
+    left out    The authority was replaced while it was away (`is_left_out`), so its ledger is outdated.
+
+`removal_message` tells the user how to return from the last two states.
 """
 
 import os
@@ -33,11 +44,7 @@ class HostCredentials:
             _, refused = self.ledger.merge(stored.statements)
             self.successions = list(map(succession.read, stored.successions))
             host = self.ledger.host(self.signer.public) or self.ledger.authority.host(stored.certificate)
-            if refused or host.key != self.signer.public or host.tunnel_key != signing.tunnel_key(stored.tunnel_secret):
-                raise ValueError
-            if self.admin is not None and self.admin.public != self.ledger.authority.key:
-                raise ValueError
-            if not all(token.is_well_formed for token in self.tokens):
+            if refused or not self._fits_together(host):
                 raise ValueError
         except ValueError, TypeError:
             raise SwitchError(
@@ -45,9 +52,21 @@ class HostCredentials:
                 "a backup, or run `appswitch leave --force` and join again with a new token"
             ) from None
         self._last_certificate = host
-        self.is_rotating, self.is_left_out = stored.is_rotating, stored.is_left_out
+        #: Whether this host has replaced the cluster's authority, and has not finished that rotation yet.
+        self.is_rotating = stored.is_rotating
+        #: Whether the authority was replaced without this host. Its ledger is then the former authority's.
+        self.is_left_out = stored.is_left_out
         #: Set once the trust file has newer credentials, which these must not overwrite.
         self.is_replaced = False
+
+    def _fits_together(self, host: CertifiedHost) -> bool:
+        """Return whether the private keys belong to the certificates, and the tokens are well formed."""
+        return (
+            host.key == self.signer.public
+            and host.tunnel_key == signing.tunnel_key(self.tunnel_secret)
+            and (self.admin is None or self.admin.public == self.ledger.authority.key)
+            and all(token.is_well_formed for token in self.tokens)
+        )
 
     @classmethod
     def create_authority(cls, membership_path: str, stored: TrustState, name: str) -> HostCredentials:
@@ -96,15 +115,29 @@ class HostCredentials:
 
         `admin` is its key, if this host has it. Raises SwitchError, and changes nothing, unless it can be saved.
         """
-        changed = copy(self)
-        changed._stored, changed.ledger, changed.admin = copy(self._stored), ledger or self.ledger, admin
-        changed.is_rotating, changed.is_left_out = admin is not None, ledger is None
-        changed.tokens = [token._replace(revoked=True) for token in self.tokens if admin]
+        draft = copy(self)
+        draft._stored = copy(self._stored)
+        draft.admin = admin
+        draft.is_rotating = admin is not None
+        draft.is_left_out = ledger is None
+        draft.tokens = [token._replace(revoked=True) for token in self.tokens] if admin else []
         if ledger is not None:
-            changed.successions = [*self.successions, *successions][-succession.MAX_SUCCESSIONS :]
-        changed.save()
-        self.ledger.replace_with(changed.ledger)  # in place, because other objects refer to it
-        vars(self).update(vars(changed), ledger=self.ledger)
+            draft.ledger = ledger
+            draft.successions = [*self.successions, *successions][-succession.MAX_SUCCESSIONS :]
+        draft.save()
+        self._adopt(draft)
+
+    def _adopt(self, draft: HostCredentials) -> None:
+        """Take over what `change_authority` has changed in a draft, and what saving the draft has changed."""
+        self.ledger.replace_with(draft.ledger)  # in place, because other objects refer to it
+        self.admin = draft.admin
+        self.is_rotating = draft.is_rotating
+        self.is_left_out = draft.is_left_out
+        self.tokens = draft.tokens
+        self.successions = draft.successions
+        self._stored = draft._stored
+        self._membership_path = draft._membership_path
+        self._last_certificate = draft._last_certificate
 
     def save(self) -> None:
         """Write the trust file. Raises SwitchError on failure."""

@@ -11,7 +11,7 @@ import logging
 import os
 from collections.abc import Mapping
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from appswitch.cluster import token as token_text
 from appswitch.cluster.ring import Ring
@@ -42,6 +42,14 @@ log = logging.getLogger("appswitch.router")
 _RETRY_INTERVAL = 3.0
 _MAX_NAMES_LISTED = 8
 _NOT_SECURE = "this cluster is not secure: convert it with `appswitch trust init` and `appswitch trust enforce`"
+
+
+class _Offer(NamedTuple):
+    """An admin host's offer to enroll the other hosts."""
+
+    host: str
+    pin: bytes  # the hash of the authority's certificate
+    tls_address: tuple[str, int]
 
 
 class Trust:
@@ -177,13 +185,13 @@ class Trust:
             loop.remove_reader(watcher.fd)
             watcher.close()
 
-    def _offers(self) -> list[tuple[str, bytes, tuple[str, int]]]:
-        """Return (host, hash of the authority's certificate, TLS address) for each admin that offers enrollment."""
+    def _offers(self) -> list[_Offer]:
+        """Return the offers of all other hosts."""
         offers = []
         for host, _, value in self._table.records.of_kind(AUTHORITY):
             match value:
                 case [bytes(pin), str(address), int(port), *_] if host and 0 < port < 1 << 16:  # "" is this host
-                    offers.append((host, pin, (address, port)))
+                    offers.append(_Offer(host, pin, (address, port)))
         return offers
 
     async def _enroll(self) -> bool:
@@ -244,7 +252,7 @@ class Trust:
             problems.append(
                 "the conversion to a secure cluster is not complete: run `appswitch trust enforce` on the admin"
             )
-        if rivals := [host for host, pin, _ in self._offers() if pin != member.ledger.authority.pin]:
+        if rivals := [offer.host for offer in self._offers() if offer.pin != member.ledger.authority.pin]:
             problems.append(
                 f"{rivals[0]} has run `trust init` too, and has another authority: keep one of the two, and on the "
                 "hosts of the other run `appswitch leave --force`, then join again"
@@ -283,7 +291,9 @@ class Trust:
         async with self._conversion_lock:
             if self._identity is None:
                 if offers := self._offers():
-                    raise SwitchError(f"{offers[0][0]} has begun to convert this cluster: see `appswitch trust` there")
+                    raise SwitchError(
+                        f"{offers[0].host} has begun to convert this cluster: see `appswitch trust` there"
+                    )
                 identity = HostCredentials.create_authority(
                     self._membership_path, self._host_keys(), self._settings.name
                 )

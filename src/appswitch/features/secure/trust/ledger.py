@@ -72,7 +72,12 @@ class Ledger:
 
     def replace_with(self, other: Ledger) -> None:
         """Take over the authority and the statements of `other`, which must not be used afterwards."""
-        vars(self).update(vars(other))
+        self.authority = other.authority
+        self._entries = other._entries
+        self.statements = other.statements
+        self._hosts = other._hosts
+        self._members = other._members
+        self._digest = other._digest
 
     @property
     def stage(self) -> int:

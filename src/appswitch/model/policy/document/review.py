@@ -73,7 +73,7 @@ def shadowed_rules(document: PolicyDocument) -> Iterator[Problem]:
     for rule in document.rules:
         lines = set()
         for part in _split_rule(rule):
-            port = part.ports[0][0] if part.ports else 0
+            port = next((first for first, _last in part.ports), 0)
             candidates = index.candidates(_example_party(part.client), _example_party(part.server), port)
             earlier = takewhile(rule.__ne__, candidates)
             covering = next((other for other in islice(earlier, _MAX_COMPARED) if _covers(other, part)), None)

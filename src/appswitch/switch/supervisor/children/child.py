@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Callable, Container, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import NoReturn
+from typing import NamedTuple, NoReturn
 
 from appswitch.control.channel import codec
 from appswitch.control.channel.codec import Message
@@ -76,6 +76,14 @@ class PidRing:
             self._retired.append(slot)
 
 
+class _Unsent(NamedTuple):
+    """A queued message. Sending it does not close its descriptors."""
+
+    program: int  # the number of the program that it is about, or 0
+    data: bytes
+    fds: list[int]
+
+
 @dataclass(eq=False, repr=False)
 class Child:
     """The slot for one role (the relay, a worker): its current process, and the messages that are queued for it.
@@ -105,8 +113,7 @@ class Child:
     responses: Responses = field(default_factory=Responses)
     #: Why the last fork failed, until one succeeds.
     start_error: str = ""
-    #: Unsent messages, as (program number or 0, data, descriptors). Sending does not close the descriptors.
-    _queue: deque[tuple[int, bytes, list[int]]] = field(default_factory=deque)
+    _queue: deque[_Unsent] = field(default_factory=deque)
 
     @property
     def alive(self) -> bool:
@@ -188,12 +195,12 @@ class Child:
         """Send or queue a message about program `number`. Return whether any message is still queued."""
         if self.channel is None:
             return False
-        self._queue.append((number, *codec.encode(message)))
+        self._queue.append(_Unsent(number, *codec.encode(message)))
         return self.flush()
 
     def forget_program(self, number: int) -> None:
         """Drop the queued messages about a program whose descriptors are about to be closed."""
-        self._queue = deque((about, data, fds) for about, data, fds in self._queue if about != number)
+        self._queue = deque(unsent for unsent in self._queue if unsent.program != number)
 
     def flush(self) -> bool:
         """Send the queued messages, and return whether any are left."""

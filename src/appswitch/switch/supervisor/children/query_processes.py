@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
@@ -32,19 +33,25 @@ _MAX_IMMEDIATE_REPLY = 32 << 10
 Answer = Callable[[View], object]
 
 
+class _QueuedQuery(NamedTuple):
+    client: ControlClient
+    request: ControlRequest
+    answer: Answer
+
+
 class QueryProcesses:
     """Forks and limits query processes. `view` returns a snapshot of the supervisor's state."""
 
     def __init__(self, control: ControlServer, view: Callable[[], View], forks: Forks) -> None:
         self._control, self._view, self._forks = control, view, forks
         self._running: Counter[int] = Counter()  # by `ControlClient.account`
-        self._queued: deque[tuple[ControlClient, ControlRequest, Answer]] = deque()
+        self._queued: deque[_QueuedQuery] = deque()
 
     def ask(self, client: ControlClient, request: ControlRequest, answer: Answer) -> None:
         """Start or queue a query. Raises SwitchError if the fork fails."""
         client.busy = True
         if not self._has_slot(client.account):
-            self._queued.append((client, request, answer))
+            self._queued.append(_QueuedQuery(client, request, answer))
             return
         view, fd = replace(self._view(), caller_uid=client.uid), client.sock.fileno()
         work = partial(_answer_in_child, fd, view, request, answer)

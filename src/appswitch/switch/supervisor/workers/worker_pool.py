@@ -9,6 +9,7 @@ import logging
 import os
 import time
 from collections import deque
+from typing import NamedTuple
 
 from appswitch.model.address import unpack
 from appswitch.model.apps import app_tags
@@ -30,12 +31,17 @@ _LOAD_WINDOW = 2.0
 _MIN_LOAD_INTERVAL = 0.02
 
 
+class _Sample(NamedTuple):
+    taken_at: float
+    calls_so_far: int
+
+
 class WorkerLoad:
     """Measures a worker's calls per second from its counters. It is sampled when programs start, not by a timer."""
 
     def __init__(self, counters_path: str) -> None:
         self._counters_path = counters_path
-        self.samples: deque[tuple[float, int]] = deque()  # (time, calls so far)
+        self.samples: deque[_Sample] = deque()
 
     def sample(self) -> float:
         """Take a sample, and return the calls per second since the oldest sample in the window."""
@@ -44,8 +50,8 @@ class WorkerLoad:
             calls = counters.read(self._counters_path)["traps"]
         except OSError:  # no descriptor is left, or the run directory is gone
             return 0.0
-        self.samples.append((now, calls))
-        while self.samples[0][0] < now - _LOAD_WINDOW:
+        self.samples.append(_Sample(now, calls))
+        while self.samples[0].taken_at < now - _LOAD_WINDOW:
             self.samples.popleft()
         since, before = self.samples[0]
         return (calls - before) / max(now - since, _MIN_LOAD_INTERVAL)

@@ -172,7 +172,8 @@ def _is_comparable(elements: Elements, loaded: Loaded) -> bool:
     """Return whether the register and the set both have single values of the same size."""
     if not loaded or any(low != high for low, high in loaded):
         return False
-    size = len(loaded[0][0])
+    first_value, _ = loaded[0]
+    size = len(first_value)
     return all(
         element.keys() <= {_KEY, _DATA, _COMMENT} and len(_constant(element.get(_KEY, b""))) == size
         for element in elements
