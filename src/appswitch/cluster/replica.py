@@ -7,6 +7,21 @@ buffered while the gap is fetched (repair.py), and a duplicate is ignored. New c
 Each state of a host has a unique version from its author, so merging takes the later one, in any order and any number
 of times. In a secure cluster, each change and state carries the author's signature of all its rows at that version.
 
+For example, all hosts have the rows of host A at the version (e, 7). Programs on A then open two ports.
+
+1. A's `change` numbers the two new rows (e, 8) and (e, 9), and returns a broadcast for each.
+2. Host C receives both in order. `on_broadcast` applies each, and passes it on.
+3. Host B receives only (e, 9). That is not the next change, so B buffers it in `waiting`, and passes it on. B's version
+   of A is still (e, 7), but (e, 9) is `announced`, so A is among the hosts that are `behind`.
+4. If (e, 8) arrives now, as from C, B applies it and then the buffered change (`_catch_up`). Nothing is fetched.
+5. Otherwise, B's `Repair` asks A within 0.2 seconds for its rows after (e, 7). If that does not help, it asks a random
+   member, which may have them too.
+6. The answer (`part`) has all of A's rows at (e, 9). B's `merge` replaces its copy, drops the buffered change, and
+   returns the two rows that differ, for the table.
+
+Had B missed both broadcasts, it would have seen no gap. Its `checksum` would then differ from those of its peers, and
+gossip would notice that in the acks of its probes (gossip/checksums.py).
+
 Keys and values are opaque bytes here. rows.py gives them meaning, and wire.py encodes the messages.
 """
 

@@ -1,11 +1,20 @@
 """Decides what stays reserved after the last program of a name has ended. Such a reservation is a *hold*.
 
-Without it, the name of a server that restarts would go to outside DNS, and might lead to a stranger. While it is held,
-it resolves, and connections are refused. A hold prevents nothing else: any live program outranks it, and a policy
-that gives the name or the address to another owner ends it.
+Without a hold, the name of a server that restarts would go to outside DNS, and might lead to a stranger. While a name
+is held, it resolves, and connections are refused. A hold prevents nothing else: any live program outranks it, and a
+policy that gives the name or the address to another owner ends it.
 
-Each host makes its own holds when the last claim to a name leaves its table, so a program's end needs no further
-message.
+For example, the only program named `db` runs on host A and crashes. A client on host B keeps reconnecting.
+
+1. A deletes the program's claim from its table. In the same transaction, it stores the result of `HoldRules.hold`
+   (`table/holds.py`), so no lookup finds the name missing.
+2. The deletion is replicated, and B makes a hold of its own in the same way. So the end needs no further message.
+3. The client looks up `db`. B's relay finds no program, but finds the hold (`table/held_names.py`). It answers with the
+   same virtual IP as before, and sends no query to the host's resolvers.
+4. The client connects, and `route()` refuses it at once, as a stopped server's host would.
+5. `db` starts again, on any host. Its new claim deletes the hold on each host, and the client's next attempt succeeds.
+
+If `db` does not return, each host's supervisor deletes the hold after `HOLD_TIME`. Only then does the name go outside.
 
 A name with a dot, or an address outside the virtual range, may be a real server's, for which a mock has stood in. Only
 a secure cluster holds those, and not if the program was stopped on purpose. If a name is held and its address is not,

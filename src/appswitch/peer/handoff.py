@@ -3,6 +3,23 @@
 The client's worker creates both ends. A program's listener is really a Unix socket, and the worker makes a short-lived
 "carrier" connection to it, which passes the server's end and the addresses. The connection thus waits in
 the kernel's own accept queue, wakes the server as a TCP connection would, and survives a worker's death.
+
+For example, the program `web` listens on port 80 and waits in epoll_wait(), and a client on the same host connects.
+
+1. At `web`'s listen(), its worker has put a Unix listener in the place of the TCP socket (`trap/calls/listen.py`).
+2. The client's worker connects the client's socket to an acceptor in the client's own namespace, and accepts that
+   connection (`trap/transports/tcp.py`). The accepted socket is the end that `web` must get.
+3. The worker connects a carrier to the Unix listener (`open_carrier`), and sends the end over it with both virtual
+   addresses (`send`). It then closes its copy of the end, and the carrier. The client can already send data.
+4. The carrier now waits in the listener's accept queue. So the kernel reports the listener as readable, and `web`
+   calls accept(), which is trapped (`trap/calls/accept.py`).
+5. `web`'s worker accepts the carrier from a copy of the listener. `Receiver.receive` checks that a process of this
+   switch has made the carrier, takes the end and the addresses out, and closes the carrier.
+6. That worker writes the client's virtual address into accept()'s buffer, installs the end in `web`, and answers with
+   the new descriptor's number. From here on, the data passes through the kernel alone.
+
+If `web` is already parked in a blocking accept() with the client's worker, no carrier is needed, and step 6 follows
+step 2. If the accept queue is full, `open_carrier` fails, and the client waits (`trap/transports/full_queue.py`).
 """
 
 import _socket

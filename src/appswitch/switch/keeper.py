@@ -3,6 +3,24 @@
 It forks each supervisor, which thus inherits the state. If the keeper dies, the supervisor executes a new one
 (`supervisor.keeper_link`). An upgrade executes the new version's keeper in the same way, in the old keeper's process.
 If the supervisor is in a crash loop, the keeper stops the switch.
+
+For example, the user installs a new version, and runs `appswitch up --upgrade` while a server is listening.
+
+1. The keeper's store has a copy of the server's seccomp listener and of its other descriptors, because the supervisor
+   has sent each with a `Put` when the server started.
+2. The old supervisor checks that the new version can take over (`supervisor/upgrade.py`). It sends `Upgrade`, with the
+   paths of the new interpreter and code.
+3. `execute` writes the store into a memfd, makes its descriptors inheritable, and calls exec. The process keeps its
+   pid, so the old supervisor is still its child. If exec fails, the keeper answers `UpgradeRefused`, and nothing has
+   changed.
+4. The new version reads the memfd (`inherited`), and `take_over` sends `Upgraded` over the same socket.
+5. The old supervisor stores `UPGRADING_KEY`, stops its workers and other children, and exits. The server's open
+   connections are not affected. Its trapped calls wait, because the keeper keeps its seccomp listener open.
+6. `_on_exit` finds that key, so it does not count the exit as a crash, and the keeper forks a supervisor at once. That
+   supervisor runs the new code, and inherits the store.
+7. The new supervisor starts workers, and gives them the stored descriptors. They answer the calls that have waited.
+
+After a crash of the supervisor, only the last two steps happen, with a delay if the crash repeats.
 """
 
 import gc

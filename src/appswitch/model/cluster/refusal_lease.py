@@ -1,17 +1,25 @@
 """Defines the leases by which a host may refuse a port without asking another host each time, and their messages.
 
-A *refusal lease* is one host's promise to another that a port stays closed for `DURATION`, unless it withdraws the
-lease first. The holder counts that time from its request, and the granting host from the request's arrival, so the
-holder's time always ends first. A message is the payload of an ASK between relays.
+Before a switch refuses a connect or a datagram, it asks the name's other hosts whether the port has just opened there.
+That is costly if clients keep trying one port, as a StatsD client without a server does. So those hosts grant a
+*refusal lease*: a promise that the port stays closed for `DURATION`, unless the granting host withdraws the lease
+first. A message is the payload of an ASK between relays.
 
-Renewing the lease costs two packets for each host every 1.5 seconds, however often the clients try.
+For example, a client on host A tries port 9000 of `web` ten times a second. `web` runs on host B, and does not listen.
+
+1. A finds no row for the port, so its relay asks B at each attempt. B has no listener, and the client is refused.
+2. With the third query, A also sends REQUEST (`relay/other_hosts/received_leases.py`).
+3. B notes the lease's expiry in a file that its workers read, checks that the port is still closed, and sends GRANT
+   (`granted_leases.py` beside it).
+4. A now refuses the client without asking. It counts the 2 seconds from its request, and B counts them from the
+   request's arrival, so A's time always ends first. A renews the lease every 1.5 seconds, which costs two packets.
+5. `web` calls listen() on port 9000. Its worker finds the expiry in that file, and parks the call
+   (`trap/other_hosts/lease_barrier.py`). B's relay sends WITHDRAW.
+6. A drops the lease, and confirms with RELEASE. Only then does listen() return, so the client's next attempt asks B
+   again or finds the new row. If A does not answer, listen() returns when the lease has expired.
 
 There are no leases for UDP ports from 32768 to 60999, because the kernel can give such a port to a socket without a
 bind(). Without a lease, each attempt asks again.
-
-Before a switch refuses a connect or a datagram, it asks the name's other hosts whether the port has just opened there.
-Those hosts grant a lease if clients keep trying one port, as a StatsD client without a server does. A `listen()` on
-that port waits until the leases are withdrawn or have expired.
 """
 
 import struct

@@ -1,6 +1,22 @@
 """Stores *grants*: which program got which outside address for which name from the host's resolvers.
 
-They have an LMDB environment of their own, because a write to the service table makes every cache check its entries.
+An allow list or a policy names domains, but a connect() has only an address. A grant links the two. For example,
+program 7 runs with `--egress-allow api.example.com:443`.
+
+1. It looks up `api.example.com`. The list has that name, so the relay asks the host's resolvers, and gets 203.0.113.5.
+2. The relay stores the grant (7, 203.0.113.5, api.example.com), and only then delivers the answer
+   (`relay/dns/grants.py`). So the grant exists however quickly the program connects.
+3. The program connects to 203.0.113.5:443. Its worker reads the names of that address with `Grants.at`, and the list
+   allows one of them at that port (`model/routing/granting.py`).
+4. The worker caches this decision with a stamp of the address. The next connect only compares the stamp, and notes the
+   time of the grant's use.
+5. The program connects to 203.0.113.6:443, which it has not resolved. No grant gives that address a name, so the
+   connect is denied. So is a connect to 203.0.113.5 by another program that has the same list but has not resolved it.
+
+A grant does not end with the answer's TTL, because programs keep answers for longer. It ends with its program, or when
+it is the least recently used at a limit. Its removal changes the stamp, so the worker then decides again.
+
+Grants have an LMDB environment of their own, because a write to the service table makes every cache check its entries.
 A key is the program's number, the address and the name. Its value is the number of a *slot* in a shared file, which
 holds the time of the grant's last use. That file also has *stamps*: counters by which a cache sees that the names of a
 program's address have changed. Only the relay adds and removes grants (`grant_writer.py`), once the supervisor has

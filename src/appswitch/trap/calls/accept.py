@@ -2,6 +2,7 @@
 
 A listener is really a Unix socket. Each entry in its queue is a *carrier*: a Unix connection that brings the server's
 socket (`server_fd`), and its virtual addresses. A *parked* call is one that is left blocked, to answer later.
+`peer/handoff.py` has a worked example.
 """
 
 import errno

@@ -2,6 +2,20 @@
 
 This is the only reason why epoll_create() is trapped. After one, the process's descriptors are scanned for epolls, and
 kcmp(2) then tells whether an epoll contains a given socket. An epoll is identified by (process, descriptor number).
+For example, a client adds its new socket 7 to its epoll 3, and then connects to another host.
+
+1. The worker puts a socket of the host at descriptor 7 (`transports.attempt`). The kernel identifies a registration by
+   both the file and the number, so the epoll still watches the old socket. The client would never hear of the new one.
+2. `move` asks `containing` for the epolls that have the old socket. The client has created an epoll since the last
+   scan, so its descriptors are listed in /proc, which finds epoll 3. kcmp(2) confirms that it has the socket.
+3. The epoll's fdinfo file gives the registration's events and user data.
+4. The worker takes a copy of the epoll. epoll_ctl() takes the number from its caller's descriptors, so the worker
+   briefly puts the new socket at its own descriptor 7, and adds it. It deletes the old registration in the same way,
+   and restores its own descriptor 7 (`linux.process.epoll`).
+5. The worker closes the old socket, and answers the connect(). The client gets its events with the same user data.
+
+The client's next connect skips the listing in step 2, unless the program has called epoll_create() again.
+
 A process that was costly to scan gets a census (epoll_census.py), which replaces most of its later scans. One with
 many descriptors is first probed (epoll_probe.py), because most programs register a socket only after connect().
 

@@ -6,10 +6,19 @@ worker looks at the waiting threads, and answers with the code that the kernel w
 call then counts as gone, like any that a signal has interrupted. Such a code is safe only if something is pending for
 the thread, because the kernel would otherwise return it to the program.
 
-For example, a thread waits in accept(), in the state S. Ctrl-C wakes it, and it goes back to sleep in the state D. That
-has advanced its process's processor time, so the next look reads the states of that process's waiting threads, and
-finds it. While the time stands still, a look costs one system call for the whole process. Of a process with many
-waiting threads, a look examines only the main one. A *sweep* examines the others, at a pace that its cost allows.
+The worker *looks* every 15 ms. For example, a server waits in a blocking accept(), and its user presses Ctrl-C.
+
+1. The worker has parked the call. The thread sleeps in the state S.
+2. Each look reads the processor time of the server's process (`_begin_look`). While that time stands still, nothing
+   has woken any of its threads, so the look costs one system call for the whole process.
+3. SIGINT wakes the thread. It may not leave the call, so it goes back to sleep, now in the state D.
+4. That has advanced the processor time. So the next look reads the state of each waiting thread of the process, and
+   finds the D (`_release_if_wanted`).
+5. The worker answers with ERESTARTSYS, as a native accept() would have returned inside the kernel.
+6. The kernel delivers the signal. After a handler, it fails the call with EINTR, or with SA_RESTART repeats it.
+
+Of a process with many waiting threads, a look examines only the main thread. A *sweep* examines the others, at a pace
+that its cost allows.
 
 A thread also changes to D when it is *woken* to install a descriptor, as before a blocking connect() to the outside.
 Its state then shows nothing, so each look examines it, and the worker first makes something pending itself.

@@ -1,11 +1,41 @@
 """Decides which processes a selective signal tracer keeps: those with a handler that lacks SA_RESTART.
 
-The worker names the first ones, and the kernel adds their forks. Each of them is *reviewed* at growing intervals, which
-only reads /proc. That shows whether a process still has handlers, but not their flags. For those, one of its threads is
-*probed* at its next system call (`handler_probes`), at the moments that `model.serving.signal_handlers` chooses.
+The worker names the first processes, and the kernel adds their forks. The tracer learns about a process in two ways:
 
-The threads of a released process are stopped, and the tracer detaches from each at its next stop. The worker finds such
-a process again as it finds any other.
+- A *review* only reads /proc, at growing intervals. That shows whether the process has handlers, but not their flags.
+- A *probe* makes one thread ask for the flags at its next system call (`handler_probes`). That needs a stop, so it
+  happens only at the moments that `model.serving.signal_handlers` chooses. Its result is a `_Verdict`.
+
+A process passes through these states. Those in capitals are a `_Phase`. A process in its first probe has only a
+`_Probe`, and a yielded process is in a set, because neither is reviewed.
+
+    state         event                                              next state
+    untraced      the worker names it (`examine`)                    first probe, with one thread attached
+    untraced      the same, but a probe is impossible                KEPT
+    untraced      the same, but the program runs a debugger          yielded
+    untraced      a kept process has forked it (`on_new_thread`)     KEPT
+    first probe   the verdict is KEEP, RELEASE or YIELD              KEPT, untraced or yielded
+    KEPT          a review finds no handler                          LEAVING
+    KEPT          a later probe has the verdict RELEASE              LEAVING
+    KEPT          it exits, or calls exec (`on_gone`)                untraced
+    KEPT          a debugger asks for it (`yield_to_debugger`)       yielded
+    LEAVING       its last thread is detached (`on_gone`)            untraced
+    LEAVING       the worker names it again                          KEPT
+    yielded       the program's debuggers have exited                as if the worker had named it
+
+For example, a server handles SIGCHLD without SA_RESTART, and forks a child that resets the handler.
+
+1. The worker sees the handler in /proc (`trap.signals.handler_search`), and sends EXAMINE with the server's pid.
+2. `examine` attaches to one of the server's threads, and has it stopped.
+3. At that thread's next system call, `probe` makes it call sigaction() first. The flag is missing, so the verdict is
+   KEEP. The tracer attaches to the other threads, and sends EXAMINED. From now on it restarts the server's trapped
+   calls (`interrupted_calls`).
+4. The server forks, and the kernel attaches the child. The child is KEPT too, because it has inherited the handler.
+5. The child resets SIGCHLD. Its first review, 0.25 seconds after the fork, finds no handler. A stop interrupts a
+   trapped call as a signal does, so the tracer first warns the worker with PREPARE.
+6. The worker returns that packet, and `on_prepared` has the child's threads stopped. The child is LEAVING, and the
+   tracer detaches from each thread at its next stop.
+7. After the last thread, the tracer sends RELEASED. If the child installs a handler later, it begins at step 1.
 """
 
 import socket

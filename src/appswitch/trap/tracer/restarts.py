@@ -6,6 +6,16 @@ call, or the rest of it, again, and follows it with PTRACE_SYSCALL until the cal
 
 That starts the call's timeout again. So a signal tracer lets an epoll_wait() with a timeout fail with EINTR instead, if
 the process has a handler and must therefore expect that. An event loop then computes how much time is left.
+
+For example, a thread writes 100,000 bytes to a blocking socket, and its process ignores SIGUSR1.
+
+1. The kernel has taken 60,000 bytes, and waits for space. SIGUSR1 arrives, so write() is about to return 60,000.
+   Without a tracer, it would have gone on waiting.
+2. The thread stops for the signal. `on_signal` finds the call in its registers, and sees that the signal is ignored.
+3. `_advance` notes 60,000 bytes as done, and leaves a `Transfer` of the remaining 40,000. `_repeat` sets the thread
+   back to its system call instruction with those arguments, and discards the signal.
+4. `on_syscall` sees that call begin, and later end with 40,000. It restores the registers of the program's own call,
+   with the result 100,000.
 """
 
 import errno

@@ -10,6 +10,22 @@ parked for a moment, so that a program which never asks gets the real socket in 
 
 Only the process that asks could get the real socket. So the data is also copied if the program has forked meanwhile.
 
+For example, an event loop connects to `db`, which has an instance on host A and another on host B. The first has just
+exited, but its row is still in the table. The client is known to read SO_ERROR (`inspection.failover_clients`).
+
+1. The client calls connect() on its non-blocking descriptor 7. The worker starts a real socket towards A (`remote`).
+2. B is left as a candidate, and the client must not see an error of A. So `begin` puts a placeholder at descriptor 7,
+   and answers EINPROGRESS. The state is PENDING, and the client waits in its epoll.
+3. A refuses. The worker connects the same real socket to B (`peer.dialer`). The placeholder shows nothing of that.
+4. B answers, so `succeed` connects the placeholder to its peer on loopback. The state is READY, and the client's
+   epoll reports descriptor 7 as writable.
+5. The client calls getsockopt(SO_ERROR), which is trapped. `pending_error` puts the real socket at descriptor 7, moves
+   the epoll registration, and answers 0. The state is CLOSED, and the worker has no further part in the connection.
+
+Had B refused too, `fail` would have made the epoll report an error, and step 5 would have answered ECONNREFUSED. Had
+the client written in place of step 5, its data would have gone to the placeholder's peer. `splice` would then have
+passed that peer and the real socket to the gateway process, which copies the data for the rest of the connection.
+
 Besides proxies, egress gateways, full accept queues and hidden failovers, two cases need this. One is a port that is
 not in the table yet, if other hosts have the destination's name (`calls.unknown_port`). The other is a header that
 cannot travel in the SYN: bit 0 of the host's `net.ipv4.tcp_fastopen` is off, the header is too long, or the network has

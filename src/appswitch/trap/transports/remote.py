@@ -7,7 +7,7 @@ decision. The *compiled core* is the worker's C fast path, which starts common c
 this file.
 
 Few non-blocking clients tolerate seeing the first instance's error. All others have a placeholder until an instance has
-answered (`inspection.failover_clients`).
+answered (`inspection.failover_clients`). `background` has a worked example.
 """
 
 import _socket

@@ -4,6 +4,19 @@ That happens when the listener's program exits or is drained, or when a newer pr
 keeps its instance number, its Unix socket and its port for other hosts, so clients notice nothing. The successor's
 worker gets the descriptors that the previous one had stored, and recovers the listener as after a restart.
 
+For example, program 4 listens as `web` on port 80. For a reload, its user starts program 9 with the same name, and
+program 4 passes the listener to it over a Unix socket. The switch does not see that.
+
+1. Program 9 calls accept() on the listener. Its worker finds that the row is program 4's, and that both have the same
+   identity. So it serves the call, and sends `ClaimListeners` (`trap/listeners/foreign_listeners.py`).
+2. `on_claim` goes through the listeners of the older programs at that virtual IP, and searches program 9's
+   descriptors for each. It finds the listener of port 80.
+3. `_move` rewrites the row with program 9's number, tags and weight.
+4. Program 4's worker gets `ReleaseListener`. Program 9's worker gets the stored descriptors, and then `AdoptListener`.
+5. Program 4 exits, and has no row left to delete. The connections in the accept queue have stayed there all along.
+
+Had program 4 exited before step 1, `on_exit` would have made the search and the move.
+
 A listener that outlives its program without a successor is an *orphan* (`orphanage.py`). If a program of another
 identity has it, it is shut down.
 
