@@ -29,7 +29,8 @@ _TTL_STEP = 1  # seconds by which a cached answer's TTLs count down; in between,
 _INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 8)
 _MIN_SOA_SIZE = 22  # bytes of data: two empty names and five numbers, of which the last limits negative caching
 
-#: An order is deliberate after this many answers in a row. A shuffle of two addresses passes for that once in 128.
+#: An order counts as fixed when this many answers in a row have had it. A server that shuffles two addresses is
+#: mistaken for a fixed one once in 128 times.
 FIXED_AFTER = 8
 _ADDRESS_SIZES = {dns.A: 4, dns.AAAA: 16}
 
@@ -145,11 +146,13 @@ class _AddressOrder(NamedTuple):
     def after(self, old: Sequence[bytes], new: Sequence[bytes], *, has_expired: bool) -> _AddressOrder:
         """Return what is known once an answer with the addresses `new` has followed one with `old`.
 
-        Addresses that have come or gone do not count. A change after the TTL may be deliberate, so it proves nothing.
+        Only the first address is compared, among those that both answers have. A change after the old answer's TTL
+        (`has_expired`) may be a deliberate one, so the count then starts again.
         """
         common = set(old) & set(new)
-        is_same = len({next((each for each in addresses if each in common), None) for addresses in (old, new)}) == 1
-        if is_same and not self.varies:
+        old_first = next((address for address in old if address in common), None)
+        new_first = next((address for address in new if address in common), None)
+        if old_first == new_first and not self.varies:
             return _AddressOrder(repeats=self.repeats + 1)
         return _AddressOrder(varies=not has_expired)
 
@@ -159,6 +162,7 @@ def _address_spans(message: bytes, records: Sequence[dns.ResourceRecord]) -> tup
     if len(records) < 2:
         return ()
     first = records[0]
+    # Each record must have the first one's name, either spelled in the same way or as a pointer to it.
     owners = message[first.offset : first.fields], dns.pointer(first.offset)
     for record in records:
         is_address = record.rclass == dns.IN and record.end - record.data == _ADDRESS_SIZES.get(record.rtype)

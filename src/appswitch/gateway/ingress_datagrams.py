@@ -13,7 +13,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from random import Random
 from typing import Any
@@ -51,14 +51,22 @@ _PIN = struct.Struct("!16sH")
 
 @dataclass(slots=True)
 class _Conversation:
+    """The datagrams of one client at one published port.
+
+    It is *routed* while it has a `peer`. Without one it is *refused*: its datagrams are dropped, and the first that
+    arrives `_REFUSAL_TTL` after its start begins a new conversation. `_route` sets the peer from `rows`.
+    """
+
     sock: socket.socket  # of the published port
     address: Any  # of the client, as recvfrom() returns it
-    rows: list[Service]  # the instance, then the failover candidates; empty if the client was refused
-    validated_against: list[Service]  # the list of all instances with which `rows` was last checked
     started_at: float
-    first_payload: bytes | None  # saved for a failover, until a reply arrives
     pin: bytes  # its key in `_SavedClients`
     visible_port: int  # the client's port as the server sees it
+    #: The instance, and then the candidates for a failover.
+    rows: list[Service] = field(default_factory=list)
+    #: The list of all instances with which `rows` was last checked.
+    validated_against: list[Service] = field(default_factory=list)
+    first_payload: bytes | None = None  # saved for a failover, until a reply arrives
     peer: RemotePeer | None = None  # the instance's relay
 
 
@@ -128,7 +136,9 @@ class IngressDatagrams:
         client = pack(address[0])
         if len(self._by_client) >= context.settings.connections:
             self._evict(next(iter(self._by_client.values())))
-        conversation = _Conversation(sock, address, [], [], time.monotonic(), None, _pin_key(sock, address), address[1])
+        conversation = _Conversation(
+            sock, address, started_at=time.monotonic(), pin=_pin_key(sock, address), visible_port=address[1]
+        )
         if self._is_spoofed(client):
             context.counters.add("spoofed")
         elif not self._restore_pinned(conversation, client, target):
@@ -167,7 +177,11 @@ class IngressDatagrams:
             self._saved.save(conversation.pin, conversation.sock, conversation.address, _instance_id(row), visible_port)
 
     def _source_port(self, conversation: _Conversation, reply_key: bytes) -> int:
-        """Return the port that the server is to see: if possible its `visible_port`, to which `reply_key` leads."""
+        """Return the client's port as the server is to see it, or NO_PORT if none is free.
+
+        That is the conversation's `visible_port`, with which its replies would have `reply_key`, unless those replies
+        could be taken for another conversation's.
+        """
         other = self._by_reply_key.get(reply_key)
         if other is not None and other.sock.fileno() < 0:  # its published port has been closed
             self._forget(other)
@@ -176,7 +190,8 @@ class IngressDatagrams:
             or conversation.visible_port == DNS_PORT  # the relay would treat a program's reply as a query
             or self._ports.is_resting(None, reply_key, time.monotonic(), conversation.pin)
         ):
-            return self._ports.choose(Pool(None, reply_key[:-2]), self._by_reply_key, lambda _: False)
+            pool = Pool(receiver=None, prefix=reply_key[:-2])  # the key without the client's port
+            return self._ports.choose(pool, self._by_reply_key, lambda _: False)
         return conversation.visible_port
 
     def _evict(self, conversation: _Conversation) -> None:
@@ -250,10 +265,10 @@ class IngressDatagrams:
         instance, conversation.visible_port = pinned
         instances = target.instances(client)
         rows = [row for row in instances if _instance_id(row) == instance and self._may_stay(client, row, instances)]
-        conversation.rows = rows and list(
-            self._context.outcomes.admit_outsider(client, rows, self._context.rule_prefix)
-        )
-        return bool(conversation.rows)
+        if rows:
+            rows = list(self._context.outcomes.admit_outsider(client, rows, self._context.rule_prefix))
+        conversation.rows = rows
+        return bool(rows)
 
 
 def _pin_key(sock: socket.socket, address: Any) -> bytes:

@@ -38,20 +38,25 @@ class RepositoryValues(NamedTuple):
 class RepositorySettings:
     """The settings of the repository around a folder. The methods raise SwitchError.
 
-    The file stays in the first of the state `homes` that has it. `former` returns the paths that the repository has
-    had. Their settings, and those in the files of earlier releases, count until `update` moves them into the file.
+    The repository's file stays in the first of the state `homes` that has it. Settings can come from two other sources,
+    which count until `update` merges them into that file and deletes them:
+
+    - The files of *earlier* releases. They only fill in what the file does not say.
+    - The file of a *former* path, if the repository has been moved and has no settings yet. `former` returns the paths.
     """
 
     def __init__(self, folder: Path, homes: Sequence[str], former: Callable[[], Iterable[Path]] = list) -> None:
         self._homes, self._former = homes, former
         self._place = git_layout.outer_place(folder)
+        #: The place by which earlier releases have named their files.
         self._earlier_place = git_layout.place_in_stored_files(folder)
         #: The folder's key in `commands`.
         self.subfolder = "/".join(self._place.subfolder.parts)
         self._path = self._file_of(self._place.common_dir)
 
     def read(self) -> RepositoryValues:
-        return self._read()[0]
+        values, _ = self._read()
+        return values
 
     def update(self, change: Callable[[RepositoryValues], RepositoryValues] = lambda values: values) -> None:
         """Store a change of the settings."""
@@ -82,13 +87,14 @@ class RepositorySettings:
         return self._filled(values, earlier), earlier.paths
 
     def _filled(self, values: RepositoryValues, earlier: EarlierSettings) -> RepositoryValues:
+        """Return the values, with those of an earlier release in the place of any that are not set."""
         commands = {self.subfolder: SharedCommand(earlier.command)} if earlier.command else {}
         docker = earlier.docker if values.docker is None else values.docker
         host_ports = values.host_ports or earlier.host_ports
         return values._replace(host_ports=host_ports, docker=docker, commands={**commands, **values.commands})
 
     def _is_replaced(self, source: Path) -> bool:
-        """Return False for the file of a former path that has another repository by now, which may use it."""
+        """Return whether a merged file may be deleted. It may not if another repository is at its path by now."""
         repository = files.read_settings(source, lambda fields: str(fields["repository"]))
         is_own = Path(repository) in (self._place.common_dir, self._earlier_place.common_dir)
         return is_own or not os.path.lexists(repository)
@@ -119,5 +125,6 @@ def _decode(fields: Any) -> RepositoryValues:
         for folder, command in fields["commands"].items()
     }
     setups, sources = dict(fields.get("setups", {})), dict(fields.get("data_sources", {}))
-    start_command.decode([*setups.values(), *sources.values()])  # raises TypeError unless they are strings
+    if not all(isinstance(text, str) for text in (*setups.values(), *sources.values())):
+        raise TypeError("it is not a list of strings")
     return RepositoryValues(host_ports.parse([fields["host_ports"]]), fields["docker"], commands, setups, sources)

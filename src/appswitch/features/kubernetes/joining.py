@@ -104,9 +104,11 @@ def _join_state(shared: Token | None, view: SecureView) -> _JoinState:
         return _JoinState.OTHER_CLUSTER
     if view.was_absent:
         return _JoinState.REMOVED
-    if shared is not None and shared.pin and (issuer := view.admins.get(shared.addresses[0][0])) is not None:
-        is_invalid = issuer == view.name and id_of(shared.secret) not in view.valid_tokens
-        return _JoinState.INVALID if is_invalid else _JoinState.USABLE
+    if shared is not None and shared.pin:
+        issuers_address, _port = shared.addresses[0]
+        if (issuer := view.admins.get(issuers_address)) is not None:
+            is_invalid = issuer == view.name and id_of(shared.secret) not in view.valid_tokens
+            return _JoinState.INVALID if is_invalid else _JoinState.USABLE
     return _JoinState.NO_ISSUER if view.admins else _JoinState.NO_ADMIN
 
 

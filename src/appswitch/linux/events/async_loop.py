@@ -1,8 +1,8 @@
 """Runs asyncio and an `EventLoop` as one loop. It is the base of the programs that forward connections.
 
-Whatever waits in several steps is a coroutine. The code that moves data (`gateway.splice`) stays a callback of the
-`EventLoop`, because it needs events that asyncio does not report: errors, hang-ups and urgent bytes. asyncio waits by
-running that loop until it has work of its own, so moving data costs as much as it does without asyncio.
+Whatever waits in several steps is a coroutine. The code that moves data (`linux.sockets.splice`) stays a callback of
+the `EventLoop`, because it needs events that asyncio does not report: errors, hang-ups and urgent bytes. asyncio waits
+by running that loop until it has work of its own, so moving data costs as much as it does without asyncio.
 """
 
 import asyncio

@@ -2,13 +2,17 @@
 
 A URL has one label without underscores before `.localhost`, because Rails, Next.js and Django accept no other.
 
-If two names give one label, it belongs to the user of the earlier one. Among that user's names, the one that equals the
-label has it, or else the earliest. The name of a stopped program or copy is not taken for a subdomain, so
-`fix.shop.localhost` does not fall to `shop`. For that, the switch remembers 1024 names of each user. Neither kind of
-name takes a subdomain away from an earlier program of another user, except for its own user's clients.
+That *label* has at most 63 characters, so a longer one is shortened. Three rules say where a host leads:
 
-The label is shortened to 63 characters. A program that has lost its label to another is reached by its full name, as in
-the URL that `appswitch services` shows.
+1. Two names can give one label, as `fix.shop` and `fix-shop` do. The label then belongs to the user of the earlier
+   name. Among that user's names, the name that equals the label has it, or else the earliest. A program that has lost
+   its label is reached by its full name, as in `fix.shop.localhost`, which is the URL that `appswitch services` shows.
+2. A host that is no program's leads to its parent domain, so `admin.shop.localhost` leads to `shop`. But the name of a
+   stopped program or copy is not taken for a subdomain: while `fix.shop` is stopped, `fix.shop.localhost` leads
+   nowhere. For that, the switch remembers 1024 names of each user.
+3. A user cannot take a subdomain away from an earlier program of another user, with a running name or with a stopped
+   one. If one user runs `shop`, and another then starts `admin.shop`, only the second user's own clients reach that
+   program at `admin.shop.localhost`. All other clients still reach `shop`.
 """
 
 import hashlib
@@ -72,6 +76,7 @@ class UrlNames:
     def __init__(self, running: Iterable[NameOwner], known: Mapping[int, Iterable[str]]) -> None:
         self._known = known
         self._rank = {owner: rank for rank, owner in enumerate(dict.fromkeys(running))}
+        #: The users who run each name, earliest first.
         self._users: dict[str, list[int]] = {}
         #: The name that has each label.
         self.labels: dict[str, str] = {}
@@ -102,9 +107,8 @@ class UrlNames:
         holder = self.labels.get(url_label(name), name)
         if holder == name or uid in self._users[holder]:
             return None
-        return (
-            f"the URL http://{url_host(name)} belongs to {holder}, a running program of user {self._users[holder][0]}"
-        )
+        first_user = self._users[holder][0]
+        return f"the URL http://{url_host(name)} belongs to {holder}, a running program of user {first_user}"
 
     def collision(self, name: str) -> str | None:
         """Return a warning if an earlier name has the same label as this one, or None."""
@@ -131,11 +135,11 @@ class UrlNames:
         matches = list(self._matches(host, opened))
         if not (running := [NameOwner(name, uid) for name, uid in matches if name is not None]):
             return None
-        earliest = min(running, key=self._rank.__getitem__).uid
-        return next(name for name, uid in matches if uid == earliest or uid == user())
+        earliest_user = min(running, key=self._rank.__getitem__).uid
+        return next(name for name, uid in matches if uid == earliest_user or uid == user())
 
     def stopped_name(self, host: str, names: Iterable[str]) -> str | None:
-        """Return the one of these names that a host would select, if it does not run and no closer name does."""
+        """Return the stopped name among `names` that a host means, or None if a running name is as close to it."""
         domain = host.removesuffix(SUFFIX) if host.endswith(SUFFIX) else ""
         by_domain = {spelling: name for name in names for spelling in (url_label(name), name)} if domain else {}
         while domain and domain not in self.labels and domain not in self:

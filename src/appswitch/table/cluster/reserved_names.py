@@ -5,8 +5,10 @@ while another host of a secure cluster has or reserves `db`. If there is no inst
 it gives the virtual IP of `db`.
 """
 
+from collections.abc import Sequence
+
 from appswitch.model.containers.container import Container
-from appswitch.model.identity import Identity
+from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import in_family_of
 from appswitch.model.secure.reservation import NOWHERE, Reservation
 from appswitch.table.names import full_names, vip_for
@@ -21,21 +23,27 @@ def reserved(table: Table, name: str, client: Identity, container: Container | N
     for full_name in full_names(name, client, container):
         for reservation in table.reservations.named(full_name):
             claims = table.claims(reservation.address)
-            namespaces = table.engine_namespaces.with_alias(full_name)
-            if any(claim.name == full_name for claim in claims) or any(
-                namespace.host == reservation.host for namespace in namespaces
-            ):
-                if (vip := vip_for(table, name, client, container)) is not None:  # its host has only just returned
+            if _is_in_use(table, full_name, reservation, claims):
+                # Its host may have only just returned, after the caller's lookup. Otherwise the client may not see it.
+                if (vip := vip_for(table, name, client, container)) is not None:
                     return reservation._replace(address=vip)
-            elif (address := _unused_hostname_address(table, reservation)) is not None:
+                continue
+            if (address := _unused_hostname_address(table, reservation)) is not None:
                 return reservation._replace(address=address)
-            else:
-                return reservation._replace(address=NOWHERE) if claims else reservation
+            if claims:  # a program of another name has the address now, and must not get this name's clients
+                return reservation._replace(address=NOWHERE)
+            return reservation
     return None
 
 
+def _is_in_use(table: Table, full_name: str, reservation: Reservation, claims: Sequence[Claim]) -> bool:
+    """Return whether a live program has a reserved name: by a claim to its address, or as a container's alias."""
+    namespaces = table.engine_namespaces.with_alias(full_name)
+    return any(claim.name == full_name for claim in claims) or any(each.host == reservation.host for each in namespaces)
+
+
 def _unused_hostname_address(table: Table, reservation: Reservation) -> bytes | None:
-    """Return a reserved hostname's own address. A client such as nginx still uses the answer after its return."""
+    """Return a reserved hostname's own address. A client such as nginx keeps it until the host is back."""
     address = table.reservations.hostname_address(reservation)
     if address is None or table.claims(address) or table.instance_addresses.at(address, limit=1):
         return None

@@ -25,7 +25,7 @@ _POLL_INTERVAL = 0.05
 
 class _Port(NamedTuple):
     row: Service
-    number: int
+    number: int  # of the port on this host
     until: float
     close: Callable[[], None]
     full_at: Callable[[], float | None]

@@ -15,7 +15,7 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from socket import AF_INET6
-from typing import Final
+from typing import Final, NamedTuple
 
 from appswitch.linux.events.timers import Timer
 from appswitch.linux.sockets import tcp
@@ -59,14 +59,17 @@ class RemoteConnect(Dialer):
     ) -> None:
         super().__init__(hosts, filter(hosts.reaches, rows))
         self._counters = counters
-        self._client, self.target, self._tags, self._party = client, server, tags, party
+        self._client, self._tags, self._party = client, tags, party
+        #: The virtual address that the header names as the server's.
+        self.target = server
         self.family = host_family(family, rows)
         #: Whether the program already has the socket, so that its own data may be sent next.
         self.handed_over = False
-        #: SO_ERROR has reported success while the next instance was still being tried.
+        #: Whether SO_ERROR has reported success while the next instance was still being tried.
         self.promised = False
         #: Whether this class made the socket non-blocking.
         self.set_nonblocking = False
+        #: The program's call that is parked until the outcome is known.
         self.waiting: WaitingCall | None = None
         #: When the program's connect() began, by `linux.events.clock`. That identifies its flows.
         self.called_at = 0
@@ -153,6 +156,12 @@ class RemoteConnect(Dialer):
         tcp.disconnect(self._sock)
 
 
+class _Tracked(NamedTuple):
+    dialer: RemoteConnect
+    #: Returns a descriptor for the program's socket, or -1 once that is closed.
+    copy_socket: Callable[[], int]
+
+
 class RemoteConnects:
     """The unfinished connects on sockets that programs already have, by socket cookie.
 
@@ -162,19 +171,20 @@ class RemoteConnects:
 
     def __init__(self, events: Events, handshakes: Handshakes) -> None:
         self._events, self._handshakes = events, handshakes
-        self._by_cookie: Final[dict[int, tuple[RemoteConnect, Callable[[], int]]]] = {}
+        self._by_cookie: Final[dict[int, _Tracked]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._by_cookie or self._handshakes.by_cookie)
 
     def get(self, cookie: int) -> RemoteConnect | None:
+        """Return a socket's unfinished connect. If the C extension still has it, Python takes it over first."""
         self._handshakes.escalate(cookie)
         entry = self._by_cookie.get(cookie)
-        return None if entry is None else entry[0]
+        return None if entry is None else entry.dialer
 
     def add(self, cookie: int, dialer: RemoteConnect, copy: Callable[[], int]) -> None:
         """Track a connect. `copy` returns a descriptor for the program's socket, or -1 once that is closed."""
-        self._by_cookie[cookie] = dialer, copy
+        self._by_cookie[cookie] = _Tracked(dialer, copy)
         self._events.call_at(dialer.started_at + CONNECT_TIMEOUT, lambda: self._poll(cookie, dialer, _MAX_POLLS))
 
     def forget(self, cookie: int) -> None:
@@ -205,20 +215,25 @@ class RemoteConnects:
         if not dialer.is_unattended():
             self._poll_later(cookie, dialer, polls_left)
             return
-        _, copy_socket = self._by_cookie[cookie]
-        fd = copy_socket()
-        done = fd < 0 or polls_left == 0
-        if fd >= 0:
-            with closing(_socket.socket(dialer.family, socket.SOCK_STREAM, 0, fd)) as sock:
-                if not tcp.has_failed(sock):
-                    attempts = dialer.attempts
-                    outcome = dialer.check(sock)
-                    if outcome is None and dialer.attempts > attempts:
-                        dialer.record(0)  # as for the first instance: the socket may be closed before the next poll
-                    # After a failover it stays tracked, because the program may have seen the error and ask about it.
-                    is_only_instance = not dialer.more and dialer.attempts == 1
-                    done = done or outcome == 0 or (outcome is None and is_only_instance)
-        if done:
+        fd = self._by_cookie[cookie].copy_socket()
+        if fd < 0:  # the program has closed the socket
+            self.forget(cookie)
+            return
+        with closing(_socket.socket(dialer.family, socket.SOCK_STREAM, 0, fd)) as sock:
+            is_settled = not tcp.has_failed(sock) and _advance(dialer, sock)
+        if is_settled or polls_left == 0:
             self.forget(cookie)
         else:
             self._poll_later(cookie, dialer, polls_left - 1)
+
+
+def _advance(dialer: RemoteConnect, sock: _socket.socket) -> bool:
+    """Move on to the next instance if the current one is overdue. Return whether the connect needs no more polls."""
+    attempts_before = dialer.attempts
+    outcome = dialer.check(sock)
+    if outcome is not None:
+        return outcome == 0  # a failure stays tracked, until the program asks for it
+    if dialer.attempts > attempts_before:
+        dialer.record(0)  # as for the first instance: the socket may be closed before the next poll
+    # After a failover it stays tracked, because the program may have seen the error and ask about it.
+    return not dialer.more and dialer.attempts == 1

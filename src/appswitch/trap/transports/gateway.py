@@ -2,6 +2,9 @@
 
 A socket that is connected to the gateway is writable, and would report success too early. So the connect runs in the
 `background` until the gateway has reported the outcome of its own connect().
+
+For each gateway in turn, the worker connects (`_open`), sends the header once that has succeeded, and then reads the
+gateway's reply (`_is_ready`). The base class decides when to move on to the next gateway.
 """
 
 import _socket
@@ -39,10 +42,12 @@ class GatewayConnect(GatewayDialer):
         )
         # The dialer takes each gateway as a `row`: an instance of a service at the destination's address.
         super().__init__(worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
-        self._connect, self._worker, self._flow, self._flow_started_at = connect, worker, flow, connect.started_at
+        self._connect, self._worker = connect, worker
+        self._flow, self._flow_started_at = flow, connect.started_at
         self._names = decision.names
         self._sock: _socket.socket | None = None
-        self._handle, self._header_sent = 0, False
+        self._handle = 0  # of the watch on that socket
+        self._header_sent = False
         self._timer = Timer(self._worker.events, self._resume)
         connect.abort, connect.veto = self._give_up, self._check_policy
 
@@ -57,17 +62,7 @@ class GatewayConnect(GatewayDialer):
             self._timer.start(self.deadline - self._clock())
             return
         connect, sock = self._connect, self._detach()
-        code = self.reply.code if state is State.CONNECTED else self.program_error
-        if state is State.FAILED:
-            self._record(self._flow.ended(code)._replace(rule=self.failure))
-        elif self.reply.rule:
-            self._deny(self.reply.rule)
-        else:
-            if self.should_keep_gateway:
-                self._worker.egress_gateways.choose(connect.program.number, connect.end.peer[0], self.row)
-            code = code or self._check_policy()
-            if self.reply.code or not code:  # `_check_policy` has recorded a denial itself
-                self._record(self._flow.ended(code))
+        code = self._conclude(state)
         if sock is not None and not code:
             self._worker.counters.add("egress")
             connect.succeed(sock)
@@ -75,6 +70,22 @@ class GatewayConnect(GatewayDialer):
         if sock is not None:
             tcp.reset(sock)
         connect.fail(code)
+
+    def _conclude(self, state: State) -> int:
+        """Record the outcome of a connect that has ended, and return the program's errno, or 0."""
+        if state is State.FAILED:  # no gateway has reported an outcome
+            self._record(self._flow.ended(self.program_error)._replace(rule=self.failure))
+            return self.program_error
+        if self.reply.rule:  # the gateway's policy denies it
+            self._deny(self.reply.rule)
+            return self.reply.code
+        if self.should_keep_gateway:
+            destination, _ = self._connect.end.peer
+            self._worker.egress_gateways.choose(self._connect.program.number, destination, self.row)
+        if not self.reply.code and (denial := self._check_policy()):
+            return denial  # `_check_policy` has recorded it
+        self._record(self._flow.ended(self.reply.code))
+        return self.reply.code
 
     def _open(self) -> bool:
         try:

@@ -1,10 +1,15 @@
 """Remembers which of a Docker container's labels its image has too.
 
-Docker may delete an image that a container still uses, as its containerd image store does when the tag is built again.
-Neither a container's labels nor its image can change, so the first answer stays true. It is kept in Docker's folder for
-the container, which only root can write, which survives a reboot, and which is removed with the container.
+A container inherits its image's labels, and Docker does not say which labels are inherited. An image must not be able
+to choose its own identity, as by claiming a Compose project. So the switch compares the container's labels with the
+image's at each start.
 
-A labelled container whose image was deleted before the container's first start must be created again.
+Docker may delete an image that a container still uses, as its containerd image store does when the tag is built again.
+Neither a container's labels nor its image can change, so the first comparison stays true. It is kept in Docker's folder
+for the container, which only root can write, which survives a reboot, and which is removed with the container.
+
+If the image was deleted before the container's first start, nothing has been saved. A container with labels must then
+be created again.
 """
 
 import json

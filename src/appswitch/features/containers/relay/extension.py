@@ -115,6 +115,7 @@ class ContainerRelay(ContainerHooks):
 
     def dns_steps(self, parts: DnsParts) -> Sequence[Step]:
         neighbours = NeighbourNames(parts)
+        parts.filter.exempt(neighbours.is_known)
         return [EngineFirst(parts, neighbours).ask_engine_first, neighbours.answer_filtered_name]
 
     def chosen_dns_server(self, program: RelayProgram, server: bytes, over_tcp: bool) -> bytes | Deny | None:
