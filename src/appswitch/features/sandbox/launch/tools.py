@@ -7,7 +7,7 @@ A sandbox gets pnpm's global commands, but not the store beside them, which has 
 10, the commands are in pnpm's home, and their packages in `global`. Since then, the commands are in `bin`, and `global`
 has links to store/VERSION/links/SCOPE/NAME/VERSION/HASH/node_modules/NAME.
 
-docs/guides/sandbox.md lists what a sandbox gets of each tool.
+docs/guides/sandbox.md lists the files of each tool that stay outside.
 """
 
 import os
