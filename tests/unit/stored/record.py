@@ -213,8 +213,7 @@ class Recording:
             self.keep("run", "/run", "appswitch.unserved")
 
     def missing_hosts(self) -> None:
-        from appswitch.cluster.router import membership
-
+        membership = importlib.import_module(f"appswitch.{'cluster.router' if self.since(10) else 'router'}.membership")
         saved = membership.load(str(SYSTEM / "cluster.json"))
         membership.save(
             "/srv/missing/cluster.json", dataclasses.replace(saved, missing=(("third", "192.0.2.3", 7942),))
