@@ -50,16 +50,25 @@ class UserTerminal(Keyboard):
         self._messages: list[str] = []
         self._must_suspend = False
         self._previous_handlers: dict[int, Any] = {}
-        self._handle(signal.SIGWINCH, lambda *_: session.wake())
+        #: Whether the user has seen output as the program wrote it.
+        self.has_shown_output = False
+
+    @classmethod
+    def open(cls, session: Session, *, can_detach: bool) -> UserTerminal:
+        """Handle the terminal's signals, and show the session's output there, until `close`."""
+        terminal = cls(session, can_detach=can_detach)
+        terminal._handle_signals()
+        session.view(terminal._show, terminal._request_suspension)
+        return terminal
+
+    def _handle_signals(self) -> None:
+        self._handle(signal.SIGWINCH, lambda *_: self._session.wake())
         self._handle(signal.SIGCONT, self._on_continue)
         if signal.getsignal(signal.SIGTSTP) == signal.SIG_DFL:
             self._handle(signal.SIGTSTP, lambda *_: self._request_suspension())
         for number in _FATAL_SIGNALS:
             if signal.getsignal(number) == signal.SIG_DFL:
                 self._handle(number, self._on_fatal_signal)
-        #: Whether the user has seen output as the program wrote it.
-        self.has_shown_output = False
-        session.view(self._show, self._request_suspension)
 
     @property
     def is_ours(self) -> bool:

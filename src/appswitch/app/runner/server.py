@@ -82,7 +82,9 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
 
         def serve() -> None:
             pinning.pin(contents.RUN_MODULES)
-            _Server(state, plan, listener, runner_end).run()
+            server = _Server(state, plan, listener, runner_end)
+            server.open(plan)
+            server.run()
 
         inherited_fds = [lock, listener.fileno(), runner_end.fileno()]
         processes.spawn_daemon(app_tags.RUNNER, serve, inherited_fds, log.fileno(), client_end.close)
@@ -121,19 +123,22 @@ class _Server:
         self._is_started = self._is_kept = self._is_ending = False
         self._warning = ""
         self._saved: RunStatus | None = None
-        listener.setblocking(False)
-        Acceptor(self._loop, listener.fileno(), self._on_accept).start()
         self._sandboxed: dict[CommandConnection, SandboxRequests] = {}
         self._sandbox_listeners: list[socket.socket] = []
+        self._delegates: Delegates | None = None
+
+    def open(self, plan: Plan) -> None:
+        """Begin to accept commands and signals, and to watch the checkout."""
+        self._listener.setblocking(False)
+        Acceptor(self._loop, self._listener.fileno(), self._on_accept).start()
         if plan.sandbox:
             self._listen_to_sandbox(plan.digest)
         self._handle_signals()
-        self._delegates: Delegates | None = None
         with suppress(OSError):  # commands are slower without
             self._delegates = Delegates(self._loop, os.path.dirname(plan.file), self._admits_programs)
         if git_layout.places(Path(plan.file).parent):
             with suppress(OSError):  # the folder was removed just now
-                CheckoutWatch(self._loop, state.run_dir, plan, self._set_warning)
+                CheckoutWatch(self._loop, self._state.run_dir, plan, self._set_warning)
 
     def run(self) -> None:
         runner, deadline = self._runner, None

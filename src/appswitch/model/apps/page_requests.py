@@ -107,4 +107,4 @@ def _page(source: bytes) -> Page | None:
 def _target(request_line: bytes) -> str:
     """Return the path and query of a request, in a form that is safe after a host in a Location header."""
     target = found[1] if (found := _TARGET.match(request_line)) else b"/"
-    return _UNPRINTABLE.sub(lambda byte: b"%%%02X" % byte[0][0], target).decode("ascii")
+    return _UNPRINTABLE.sub(lambda byte: b"%%%02X" % ord(byte.group()), target).decode("ascii")

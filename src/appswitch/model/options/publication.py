@@ -86,11 +86,11 @@ def holders(gateway: Gateway, publications: Iterable[Publication]) -> dict[str, 
     return by_port
 
 
-def refusal_reason(wanted: Publication, gateway: Gateway, held: dict[str, list[Publication]]) -> str | None:
-    """Return why `wanted` does not get its port at this gateway, or None if it does. `held` is from `holders`."""
+def refusal_reason(wanted: Publication, gateway: Gateway, by_port: dict[str, list[Publication]]) -> str | None:
+    """Return why `wanted` does not get its port at this gateway, or None if it does. `by_port` is from `holders`."""
     if not gateway.allows(wanted.uid, wanted.name):
         return f"user {wanted.uid} may not publish {wanted.name or unpack(wanted.vip)}"
-    first = held.get(wanted.port.name, [wanted])[0]
+    first = by_port.get(wanted.port.name, [wanted])[0]
     return None if wanted.shares_with(first) else f"{first} has the port"
 
 
@@ -125,13 +125,13 @@ def client_families(balancers: Iterable[str], *, v4: bool) -> set[bool]:
 
 
 def instances(
-    held: Sequence[Publication],
+    port_holders: Sequence[Publication],
     rows: Iterable[Service],
     own_host: str,
     *,
     v4: bool,
 ) -> list[Service]:
     """Return the rows that get a port's clients of one family. `own_host` is this host's member name."""
-    programs = {(publication.host, publication.program) for publication in held}
+    programs = {(publication.host, publication.program) for publication in port_holders}
     published = (row for row in rows if (row.host or own_host, row.program) in programs)
     return [row for row in published if not row.own_only and row.accepts_family(v4=v4)]

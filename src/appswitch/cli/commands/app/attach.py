@@ -62,7 +62,7 @@ def attach(values: Values, args: list[str]) -> int:
 def _attach_terminal(session: Session, keys: Sequence[str], output: list[LogLine]) -> None:
     print_stderr(f"attached to {format_names(keys)}; {DETACH_KEY_NAME} detaches, and Ctrl-C goes to the command")
     printer = MessagePrinter(keys)
-    with closing(UserTerminal(session, can_detach=True)) as printer.terminal:
+    with closing(UserTerminal.open(session, can_detach=True)) as printer.terminal:
         session.keyboard = printer.terminal
         _relay(session, keys, printer, output, time.time())
 

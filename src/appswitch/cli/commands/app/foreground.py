@@ -145,7 +145,7 @@ def start_attached(
         if plan.command and keyboard.has_terminal(0) and keyboard.has_terminal(1):
             if not session.has_terminal and not session.deploy.keys:
                 print_stderr(WITHOUT_TERMINAL)
-            printer.terminal = UserTerminal(session, can_detach=False)
+            printer.terminal = UserTerminal.open(session, can_detach=False)
         return printer.terminal or Keyboard(session.send_line)
 
     def is_over() -> bool:

@@ -20,7 +20,7 @@ class Positions:
     def __init__(self, text: str) -> None:
         self._line_starts = [0, *(match.end() for match in re.finditer("\n", text))]
         self._offsets: dict[KeyPath, int] = {(): 0}
-        self._tokens = (match for match in _TOKEN.finditer(text) if match[0][0] != "#")
+        self._tokens = (match for match in _TOKEN.finditer(text) if not match[0].startswith("#"))
         self._token, self._offset = "\n", 0
         self._array_lengths: Counter[KeyPath] = Counter()
         table: KeyPath = ()
