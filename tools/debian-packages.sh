@@ -6,6 +6,8 @@
 # are listed on one line of standard output; all messages go to standard error.  Services that come with a
 # package are neither started nor left enabled.
 #
+# The quick tests build no image, so any BusyBox will do for them.  Otherwise busybox-static replaces a dynamic one.
+#
 # Exit status: 1 if an installation failed.  Lacking the privileges is a failure only with --required, and is not even
 # reported with --quiet.
 set -euo pipefail
@@ -105,9 +107,16 @@ say() { printf '%s\n' "$*" >&2; }
 
 installed() { [[ $(dpkg-query -W -f='${db:Status-Status}' "$1" 2>/dev/null || true) == installed ]]; }
 
+is_static() { [[ $(LC_ALL=C ldd "$1" 2>&1) =~ 'not a dynamic executable'|'statically linked' ]]; }
+
 present() {
   local command
   installed "$1" && return
+  if [[ $1 == busybox-static && -z $any_busybox ]]; then
+    # The package busybox has the same command, but that cannot run in an image without libraries.
+    command=$(command -v busybox) && is_static "$command"
+    return
+  fi
   command=$(awk -v package="$1" '$1 == package { print $2 }' <<<"$for_tests")
   [[ -n $command && $command != - ]] && command -v "$command" >/dev/null
 }
@@ -180,11 +189,11 @@ if [[ ${1:-} == --as-root ]]; then
   exit
 fi
 
-wanted=() required= quiet=
+wanted=() required= quiet= any_busybox=
 for argument in "$@"; do
   case $argument in
     --for-tests) mapfile -t -O ${#wanted[@]} wanted < <(awk 'NF { print $1 }' <<<"$for_tests") ;;
-    --for-quick-tests) wanted+=("${for_quick_tests[@]}") ;;
+    --for-quick-tests) wanted+=("${for_quick_tests[@]}"); any_busybox=yes ;;
     --required) required=yes ;;
     --quiet) quiet=yes ;;
     *) wanted+=("$argument") ;;

@@ -194,6 +194,18 @@ def need(program: str) -> str:
     return path
 
 
+def static_busybox() -> str:
+    """Return the path of a BusyBox that runs without libraries, as in an image. Skips or fails as `need` does."""
+    path = need("busybox")
+    libraries = subprocess.run(["ldd", path], env={"PATH": PATH}, capture_output=True, text=True)
+    if not re.search("not a dynamic executable|statically linked", libraries.stdout + libraries.stderr):
+        problem = f"{path} is linked dynamically, so it cannot run in an image"
+        if "busybox-static" in left_out():
+            pytest.skip(f"{problem}, and busybox-static could not be installed")
+        pytest.fail(f"{problem}: run `make packages-for-tests`, or apt-get install busybox-static", pytrace=False)
+    return path
+
+
 def build_go(source: str, target: Path, cache: Path) -> None:
     """Build one Go file without cgo, so that it is static and has Go's own resolver; `cache` holds what is built."""
     environment = {

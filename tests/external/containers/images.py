@@ -5,12 +5,13 @@ import hashlib
 import io
 import json
 import platform
-import shutil
 import subprocess
 import tarfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
+
+from support import needs
 
 #: A name of this host: no engine asks a registry elsewhere for it.
 BOX = "localhost/box:1"
@@ -32,7 +33,7 @@ def _tar(entries: Mapping[str, bytes | str | None]) -> bytes:
 
 @functools.cache
 def _layer() -> bytes:
-    busybox = shutil.which("busybox") or "busybox"
+    busybox = needs.static_busybox()
     applets = subprocess.check_output([busybox, "--list"], text=True).split()
     return _tar(
         {
