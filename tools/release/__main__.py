@@ -1,8 +1,10 @@
 """Run the release gate, or the named checks (as root). Those that have passed with this commit are not run again."""
 
 import argparse
+import contextlib
 import ctypes
 import fcntl
+import math
 import os
 import signal
 import subprocess
@@ -29,18 +31,32 @@ def _gate(checks: Sequence[Check]) -> list[Check]:
     return [check for check in checks if not check.is_periodic]
 
 
+def _minutes(text: str) -> float:
+    with contextlib.suppress(ValueError):
+        if float(text) > 0:
+            return float(text)
+    raise argparse.ArgumentTypeError(f"{text!r} is not a positive number of minutes")
+
+
 def _parse_arguments(checks: Sequence[Check]) -> argparse.Namespace:
     parser = argparse.ArgumentParser("make check-release CHECKS=", description=__doc__)
     parser.add_argument(
         "names", nargs="*", metavar="CHECK", help="periodic, soak or soak/app-model (default: the gate)"
+    )
+    parser.add_argument(
+        "--oldest",
+        type=_minutes,
+        metavar="MINUTES",
+        help="run the periodic checks, or the named ones, whose last result is oldest, as many as fit into this time",
     )
     parser.add_argument("--without", action="append", default=[], metavar="CHECK", help="leave it out (repeatable)")
     parser.add_argument("--list", action="store_true", help="only print the table")
     parser.add_argument("--again", action="store_true", help="also run checks that have passed")
     parser.add_argument("--jobs", type=int, default=_default_jobs(), help="light checks at once (default: %(default)s)")
     args = parser.parse_intermixed_args()
+    default = named(checks, PERIODIC) if args.oldest else _gate(checks)
     try:
-        wanted = [check for name in args.names for check in named(checks, name)] or _gate(checks)
+        wanted = [check for name in args.names for check in named(checks, name)] or default
         unwanted = [check for name in args.without for check in named(checks, name)]
     except ValueError as error:
         parser.error(str(error))
@@ -56,7 +72,8 @@ def _have_passed(checks: Sequence[Check], commit: str, results: Results) -> bool
     return all(each and (each.outcome, each.commit) == (PASSED, commit) for each in map(results.load, checks))
 
 
-def _run(args: argparse.Namespace, checkout: Path, results: Results) -> None:
+def _run(args: argparse.Namespace, checkout: Path, results: Results) -> list[Check]:
+    """Run the chosen checks that are due, and return those for which `--oldest` left no time."""
     # A shell's background job ignores SIGINT, and the checks would inherit that.
     for number in (signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.default_int_handler)
@@ -70,7 +87,9 @@ def _run(args: argparse.Namespace, checkout: Path, results: Results) -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
         commit = revision.current(checkout)
         due = [check for check in args.chosen if args.again or not proves(results.load(check), commit)]
-        Runner(checkout, results, lock.fileno()).run(due, args.jobs)
+        if args.oldest:
+            due = results.oldest_first(due)
+        return Runner(checkout, results, lock.fileno()).run(due, args.jobs, 60 * (args.oldest or math.inf))
 
 
 def _print_summary(checks: Sequence[Check], checkout: Path, results: Results) -> None:
@@ -84,14 +103,16 @@ def _print_summary(checks: Sequence[Check], checkout: Path, results: Results) ->
 
 
 def main(checks: Sequence[Check], checkout: Path) -> int:
-    """Return 0 if all chosen checks have passed."""
+    """Return 0 if all chosen checks have passed, apart from those for which `--oldest` left no time."""
     args = _parse_arguments(checks)
     results = Results(checkout)
     status = 0
     if not args.list:
         try:
-            _run(args, checkout, results)
-            status = 0 if _have_passed(args.chosen, revision.current(checkout), results) else 1
+            if postponed := _run(args, checkout, results):
+                print(f"There was no time for these checks, oldest first: {', '.join(each.name for each in postponed)}")
+            expected = [check for check in args.chosen if check not in postponed]
+            status = 0 if _have_passed(expected, revision.current(checkout), results) else 1
         except KeyboardInterrupt:
             print("Interrupted. The next run continues with the checks that have not passed.")
             status = 130

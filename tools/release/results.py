@@ -53,6 +53,20 @@ class Results:
         stored = self._read(check).get(check.name)
         return None if stored is None else Result(**stored)
 
+    def oldest_first(self, checks: Sequence[Check]) -> list[Check]:
+        """Sort checks by the date of their last result. Those that have never run to their end come first."""
+
+        def date(check: Check) -> str:
+            result = self.load(check)
+            return "" if result is None or result.outcome == UNFINISHED else result.date
+
+        return sorted(checks, key=date)
+
+    def last_seconds(self, check: Check) -> int:
+        """Return how long the check took when it last ran to its end, or 0 if it never has."""
+        result = self.load(check)
+        return result.seconds if result else 0
+
     def save(self, check: Check, result: Result) -> None:
         stored = self._read(check) | {check.name: asdict(result)}
         (partial := self.folder / "results.partial").write_text(json.dumps(stored, indent=2, sort_keys=True) + "\n")

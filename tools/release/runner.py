@@ -1,5 +1,6 @@
 """Runs checks and records their results."""
 
+import math
 import os
 import shlex
 import subprocess
@@ -53,23 +54,37 @@ class Runner:
         self._lock_fd = lock_fd
         self._runs: dict[int, _Run] = {}
 
-    def run(self, checks: Sequence[Check], jobs: int) -> None:
-        """Run all checks, also after a failure. On KeyboardInterrupt, stop those that are running."""
+    def run(self, checks: Sequence[Check], jobs: int, seconds: float = math.inf) -> list[Check]:
+        """Run the checks, also after a failure, and return those for which there was no time.
+
+        A check starts only if its last run would fit into what is left of `seconds`. It then runs to its end.
+        On KeyboardInterrupt, the checks that are running are stopped.
+        """
+        deadline = time.monotonic() + seconds
+        postponed = []
+
+        def fits(check: Check) -> bool:
+            return time.monotonic() + self._results.last_seconds(check) < deadline
+
         try:
             for check in checks:
-                while not may_start(check, [run.check for run in self._runs.values()], jobs):
+                while fits(check) and not may_start(check, [run.check for run in self._runs.values()], jobs):
                     self._finish_one()
-                self._start(check)
+                if fits(check):
+                    self._start(check)
+                else:
+                    postponed.append(check)
             while self._runs:
                 self._finish_one()
         except KeyboardInterrupt:
             self._stop_all()
             raise
+        return postponed
 
     def _start(self, check: Check) -> None:
         commit = revision.current(self._checkout)
         modification_times = revision.modification_times(self._checkout)
-        self._results.save(check, Result(UNFINISHED, commit, _today()))
+        self._results.save(check, Result(UNFINISHED, commit, _today(), self._results.last_seconds(check)))
         self._results.log(check).parent.mkdir(parents=True, exist_ok=True)
         with self._results.log(check).open("w") as log:
             print(f"{shlex.join(check.command)}  # at {commit}", file=log, flush=True)

@@ -1,5 +1,6 @@
 """`make check-release`, tried with made-up checks in a repository of its own."""
 
+import json
 import os
 import re
 import shutil
@@ -10,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from release.checks import CHECKOUT, Check
+from release.results import PERIODIC_RESULTS
 from release.runner import may_start
 
 from support import needs
@@ -49,6 +51,14 @@ class Repository:
         self._git("add", ".")
         self._git("commit", "--message=Change")
         return self._git("rev-parse", "HEAD")[:8]
+
+    def record(self, **results: tuple[str, str, int]) -> None:
+        """Give these parts of the check `sleeps` an earlier outcome, with its date and its seconds."""
+        stored = {
+            f"sleeps/{part}": {"outcome": outcome, "commit": "earlier", "date": date, "seconds": seconds}
+            for part, (outcome, date, seconds) in results.items()
+        }
+        (self.path / PERIODIC_RESULTS).write_text(json.dumps(stored))
 
     def start(self, checks: str, *variables: str) -> Program:
         argv, label = ["make", "check-release", f"CHECKS={checks}", *variables], str(len(self.runs))
@@ -128,6 +138,35 @@ def test_periodic_checks_are_outside_the_gate_and_keep_a_dated_result(repository
     listing = repository.check("--list")
     assert re.search(rf"(?m)^pipe/reader +passed +{repository.first_commit} +\d{{4}}-\d\d-\d\d", listing)
     assert row(listing, "passes") == ["not run"]
+
+
+def test_the_oldest_checks_run_first_if_their_last_run_fits(repository):
+    repository.record(
+        recent=("passed", "2001-03-01", 1),
+        old=("FAILED", "2001-02-01", 1),
+        long=("passed", "2001-01-01", 3600),
+        interrupted=("unfinished", "2001-04-01", 1),
+    )
+    sleepers = "SLEEPERS=recent:0 old:0 long:0 interrupted:0 new:0"
+    output = repository.check("--oldest 30", sleepers)
+    assert started(output) == ["sleeps/interrupted", "sleeps/new", "sleeps/old", "sleeps/recent"]
+    assert "no time for these checks, oldest first: sleeps/long\n" in output
+    assert row(output, "sleeps/long") == ["passed", "earlier"]
+    assert started(repository.check("--oldest 90", sleepers)) == ["sleeps/long"]
+
+
+def test_no_check_starts_once_the_time_is_up_but_a_running_one_ends(repository):
+    repository.record(first=("passed", "2001-01-01", 0), second=("passed", "2001-02-01", 0))
+    output = repository.check("--oldest 0.02", "SLEEPERS=second:0 first:1.5")
+    assert started(output) == ["sleeps/first"]
+    assert row(output, "sleeps/first") == ["passed", repository.first_commit]
+
+
+def test_a_failure_among_the_oldest_checks_fails_the_command(repository):
+    output = repository.check("--oldest 30", "SLEEPERS=broken:never works:0", succeeds=False)
+    assert started(output) == ["sleeps/broken", "sleeps/works"]
+    for minutes in ("0", "soon", "nan"):
+        assert "not a positive number of minutes" in repository.check(f"--oldest {minutes}", succeeds=False)
 
 
 @pytest.mark.parametrize(

@@ -27,3 +27,6 @@ build/daemon:
 
 pipe:
 	$(END)
+
+sleeps:
+	sleep $(FOR)
