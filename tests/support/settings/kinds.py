@@ -17,7 +17,7 @@ from ..hosts import Host, Hosts
 from ..modes import ORDINARY_ID
 from ..program import wait_until
 from ..switch import Switch, open_switches
-from . import Setting
+from . import Setting, starting
 
 
 def _arguments(argv: Sequence[str]) -> list[str]:
@@ -179,10 +179,12 @@ class Restart(Setting):
         self._restarted: WeakSet[Switch] = WeakSet()
 
     def before_checks(self) -> None:
-        """Restart the switches together, and wait until each one lists what it listed before."""
+        """Let the programs start, restart the switches together, and wait until each lists what it listed before."""
         self._restarted.clear()
         running = [switch for switch in open_switches if switch.is_up() and switch.can_restart()]
         running = [switch for switch in running if switch.ask("status")["version"] == appswitch.__version__]
+        for switch in running:
+            starting.await_programs(switch)
         if not any(switch.ask("ps") for switch in running):
             return
         before = _without_withdrawn({switch: _listed(switch) for switch in running})

@@ -256,7 +256,6 @@ def test_a_kernel_generator_client_keeps_an_allowed_server_whose_switch_is_down(
     db("l = listen(80)")
     actor_on(one, "db")("pass")
     web = actor_on(one, "web", options=KERNEL)
-    web("pass")
     one.wait_service("db")
     wait_until(lambda: web.errno("cs = [call('db', 80)]") is None, one.describe)
     db("kept = take(l)[0]")
