@@ -16,7 +16,7 @@ Develop   make core           Add the development tools and the compiled core
           make generate       Write the manual's generated pages *
           make lock           Renew the pinned versions of the libraries
           make clean          Remove .venv and everything that was built
-Test      make test-unit      Run the unit tests, in under a minute
+Test      make test-unit      Run only the unit tests
           make test           Run the quick tests: PYTEST_ARGS="-k nginx"
           make test-bare      Run the demo and quick tests on a bare Debian
           make test-slow      Run the slow tests; installs 2.5 GB of packages

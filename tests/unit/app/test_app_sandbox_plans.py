@@ -69,6 +69,7 @@ def project(tmp_path, monkeypatch):
     monkeypatch.chdir(made.path)
     monkeypatch.setenv("XDG_STATE_HOME", str(made.base / "state"))
     monkeypatch.setenv("TOKEN", SECRET)
+    monkeypatch.setenv("PATH", "/usr/bin:/bin")  # each plan would survey all of the developer's own tools
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(state_homes, "_of_account", list)
     return made

@@ -1,5 +1,6 @@
 """Queries beyond the limits wait in their program's queue."""
 
+import struct
 from collections import Counter, defaultdict
 
 import dnslib
@@ -10,6 +11,12 @@ from appswitch.linux.events.timers import Timers
 from support.manual_clock import ManualClock
 
 LIMIT = 128
+
+
+def query_for(name):
+    """Return a query for an address, as dnslib packs it. dnslib would take seconds for the thousands of names here."""
+    labels = b"".join(bytes([len(label)]) + label for label in name.encode().split(b"."))
+    return struct.pack("!6H", 1, 0x100, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
 
 
 class Jobs:
@@ -28,7 +35,7 @@ class Jobs:
     def look_up(self, label, names):
         """Submit one program's queries. They run and are rejected under `label`."""
         for name in names:
-            zones = zones_of(bytes(dnslib.DNSRecord.question(name).pack()))
+            zones = zones_of(query_for(name))
             self.admission.submit("web", self.running[label].append, lambda: self.rejected.update([label]), 1, zones)
 
     def finish(self, owner):
@@ -38,6 +45,10 @@ class Jobs:
             self.running[owner].pop()()
         self.clock.advance(0.1)
         return count
+
+
+def test_the_queries_of_these_tests_are_those_of_dnslib():
+    assert query_for("1.Corp.example")[2:] == dnslib.DNSRecord.question("1.Corp.example").pack()[2:]
 
 
 def test_the_surplus_waits_and_runs_later():
