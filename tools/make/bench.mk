@@ -131,7 +131,7 @@ bench.forward: core
 
 ## How long commands take (root)
 bench.commands: core
-	@tools/debian-packages.sh git >/dev/null
+	@tools/debian-packages.sh --for-tests >/dev/null
 	@$(VENV_PYTHON) -m bench.features.commands $(BENCH_ARGS)
 
 ## How long `app up` takes for ten parts, beside a native start; only prints
