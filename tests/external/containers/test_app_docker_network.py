@@ -186,7 +186,8 @@ def test_a_main_folders_container_with_dockers_socket_sees_no_other_copy(desk):
     main, fix = copies(desk, QUICK)
     fix.inside(f"docker run -d --name hidden {BOX} {IDLE}")
     mounts = "-v /usr:/usr:ro -v /var/run/docker.sock:/s"
-    listing = main.inside(f"docker run --name own {mounts} {BOX} curl -fsS --unix-socket /s http://d/containers/json")
+    url = "'http://d/containers/json?all=1'"  # the engine calls a container running only a moment after its start
+    listing = main.inside(f"docker run --name own {mounts} {BOX} curl -fsS --unix-socket /s {url}")
     assert [row["Names"] for row in json.loads(listing)] == [["/own"]]
     assert ".copy.sock" not in main.inside("docker inspect own")
     for option in ("--user 1000", "--restart always", "--cap-drop all"):
