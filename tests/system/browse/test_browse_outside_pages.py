@@ -1,6 +1,7 @@
 """What the window does with the requests of outside pages. The tests send the headers of a browser themselves."""
 
 import http.client
+from contextlib import closing
 
 import pytest
 
@@ -61,6 +62,38 @@ def test_each_request_of_a_connection_is_checked(desktop):
     assert seen(shop.path) == ["plain", "body", "chunks", "declined", "trusted", "image"]
     advice = "localhost:8000 from the outside page allowed.example: to allow that, close the window, and open it with"
     wait_until(lambda: advice in shop.app("logs").stdout, lambda: shop.app("logs").stdout)
+
+
+def test_a_download_arrives_whole_and_ends_no_check(desktop):
+    shop = desktop.copy("shop")
+    shop.app("up", "-d")
+    _, port = desktop.proxy(shop)
+    lines = 2_000_000
+
+    def get(connection, path, headers=None):
+        if connection.sock is None:
+            connection.sock = desktop.tunnel(port, "127.0.0.1", 8000)
+        connection.request("GET", path, headers=headers or {})
+        return connection.getresponse()
+
+    # What the proxy has in a pipe when a download is abandoned must not reach the next one.
+    for _ in range(3):
+        abandoned = http.client.HTTPConnection("127.0.0.1", 8000)
+        with closing(abandoned), get(abandoned, f"/download?{lines}") as response:
+            assert response.read(1 << 20).startswith(b"000000000\n000000001\n")
+            assert desktop.get(port, "localhost:8000") == "shop"  # meanwhile, the download's buffers fill up
+
+    with closing(http.client.HTTPConnection("127.0.0.1", 8000)) as kept:
+        is_whole = get(kept, f"/download?{lines}").read() == b"".join(b"%09d\n" % number for number in range(lines))
+        assert is_whole
+
+        # The next response is searched for the servers that it names, and the next request is checked.
+        assert b"a.css" in get(kept, "/assets").read()
+        image = ("Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: no-cors", "Sec-Fetch-Dest: image")
+        assert desktop.get(port, "localhost:8000/seen?name=image", *(f"-H{line}" for line in image)) == "shop"
+        with pytest.raises(ConnectionResetError):
+            get(kept, "/seen?name=outside", OUTSIDE_PAGE)
+    assert seen(shop.path) == ["image"]
 
 
 def test_a_navigation_to_a_stopped_server_gets_a_page(desktop):

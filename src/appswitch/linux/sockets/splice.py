@@ -35,7 +35,7 @@ HALF_CLOSED_KEEPALIVE_IDLE = 65
 LINGER_TIMEOUT = 2.0
 _FIRST_INTERVAL, _MAX_INTERVAL = 0.001, 0.5  # seconds between the polls of `Linger`
 _READ = EPOLLIN | EPOLLPRI
-_SPLICE_FLAGS = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
+SPLICE_FLAGS = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 _PEEK, _DISCARD, _URGENT = int(socket.MSG_PEEK), int(socket.MSG_TRUNC), int(socket.MSG_OOB)
 _UNWATCHED = -1  # in place of epoll events, for a socket that is not registered
 
@@ -98,8 +98,10 @@ class Splices:
             oldest.close()
         return oldest is not None
 
-    def new_pipe(self) -> Pipe | None:
-        """Create a pipe. Return None if the limit is reached or the kernel refuses."""
+    def take_pipe(self) -> Pipe | None:
+        """Return a free pipe or a new one, or None if the limit is reached or the kernel refuses."""
+        if self.free_pipes:
+            return self.free_pipes.pop()
         if not self.pipe_allowance:
             return None
         try:
@@ -110,6 +112,12 @@ class Splices:
             fcntl.fcntl(pipe[1], fcntl.F_SETPIPE_SZ, PIPE_SIZE)
         self.pipe_allowance -= 1
         return pipe
+
+    def discard_pipe(self, pipe: Pipe) -> None:
+        """Close a pipe that has data left, which must not reach the next pair."""
+        os.close(pipe[0])
+        os.close(pipe[1])
+        self.pipe_allowance += 1
 
 
 class _Side:
@@ -151,15 +159,14 @@ class _Side:
 
     def _forward(self, events: int) -> None:
         """Forward what this socket has received: through a pipe, or by copying if none is free or a byte is urgent."""
-        free_pipes = self.splices.free_pipes
-        pipe = None if events & EPOLLPRI else free_pipes.pop() if free_pipes else self.splices.new_pipe()
+        pipe = None if events & EPOLLPRI else self.splices.take_pipe()
         try:
             if pipe is not None:
                 try:
-                    self.buffered = os.splice(self.fd, pipe[1], PIPE_SIZE, flags=_SPLICE_FLAGS)
+                    self.buffered = os.splice(self.fd, pipe[1], PIPE_SIZE, flags=SPLICE_FLAGS)
                 finally:
                     if not self.buffered:
-                        free_pipes.append(pipe)
+                        self.splices.free_pipes.append(pipe)
             if self.buffered:
                 self.pipe = pipe
                 self._count_forwarded(self.buffered)
@@ -175,7 +182,7 @@ class _Side:
         """Write the pipe's contents to the other socket, and return the pipe to the pool once it is empty."""
         if self.pipe is not None:
             try:
-                self.buffered -= os.splice(self.pipe[0], self.other.fd, self.buffered, flags=_SPLICE_FLAGS)
+                self.buffered -= os.splice(self.pipe[0], self.other.fd, self.buffered, flags=SPLICE_FLAGS)
             except BlockingIOError:
                 pass
             if not self.buffered:
@@ -311,10 +318,8 @@ class _Side:
                 if reset:
                     side.sock.setsockopt(SOL_SOCKET, SO_LINGER, RESET_AT_CLOSE)
                 side.sock.close()
-            if side.pipe is not None:  # its leftover data must not reach the next pair
-                os.close(side.pipe[0])
-                os.close(side.pipe[1])
-                splices.pipe_allowance += 1
+            if side.pipe is not None:
+                splices.discard_pipe(side.pipe)
             del side.other
 
 

@@ -6,7 +6,9 @@ import errno
 import os
 import socket
 import threading
+from collections.abc import Callable
 from concurrent.futures.thread import ThreadPoolExecutor
+from contextlib import suppress
 from typing import cast
 from weakref import WeakValueDictionary
 
@@ -14,11 +16,12 @@ from appswitch.features.apps.browse import pages
 from appswitch.features.forward.resolver import addresses_of
 from appswitch.linux.events.event_loop import EventLoop
 from appswitch.linux.sockets.dial import Dial
+from appswitch.linux.sockets.splice import PIPE_SIZE, SPLICE_FLAGS, Splices
 
 #: The numbers of lookups that run at once: for one zone, for all local names, and for all others. Further ones wait.
 _MAX_ZONE_LOOKUPS, _MAX_LOCAL_LOOKUPS, _MAX_OTHER_LOOKUPS = 32, 64, 256
 _LOOKUP_STACK_SIZE = 1 << 20
-_RECEIVE_SIZE = 1 << 16
+RECEIVE_SIZE = 1 << 16
 
 
 class Connector:
@@ -65,7 +68,7 @@ class Connector:
 
 async def receive(sock: _socket.socket) -> bytes:
     """Return some data, or b"" at the end of the stream. Raises OSError."""
-    return await asyncio.get_running_loop().sock_recv(cast(socket.socket, sock), _RECEIVE_SIZE)
+    return await asyncio.get_running_loop().sock_recv(cast(socket.socket, sock), RECEIVE_SIZE)
 
 
 async def expect(sock: _socket.socket, timeout: float) -> bytes:
@@ -80,3 +83,44 @@ async def send(sock: _socket.socket, data: bytes) -> None:
     """Send all of the data. Raises OSError."""
     if data:
         await asyncio.get_running_loop().sock_sendall(cast(socket.socket, sock), data)
+
+
+async def peek(sock: _socket.socket, size: int) -> bytes:
+    """Wait for data, and return its start without taking it, or b"" at the end of the stream. Raises OSError."""
+    loop = asyncio.get_running_loop()
+    while True:
+        with suppress(BlockingIOError):
+            return sock.recv(size, socket.MSG_PEEK)
+        await _until_ready(sock, loop.add_reader, loop.remove_reader)
+
+
+async def move(source: _socket.socket, destination: _socket.socket, splices: Splices) -> bool:
+    """Send the data that has arrived without copying it. Return False if that is impossible now. Raises OSError."""
+    if (pipe := splices.take_pipe()) is None:
+        return False
+    loop, size, unsent = asyncio.get_running_loop(), 0, 0
+    try:
+        with suppress(BlockingIOError):
+            size = unsent = os.splice(source.fileno(), pipe[1], PIPE_SIZE, flags=SPLICE_FLAGS)
+        while unsent:
+            try:
+                unsent -= os.splice(pipe[0], destination.fileno(), unsent, flags=SPLICE_FLAGS)
+            except BlockingIOError:
+                await _until_ready(destination, loop.add_writer, loop.remove_writer)
+    finally:
+        if unsent:
+            splices.discard_pipe(pipe)
+        else:
+            splices.free_pipes.append(pipe)
+    return size > 0
+
+
+async def _until_ready(
+    sock: _socket.socket, watch: Callable[[int, Callable[[], None]], None], forget: Callable[[int], object]
+) -> None:
+    is_ready = asyncio.Event()
+    watch(sock.fileno(), is_ready.set)
+    try:
+        await is_ready.wait()
+    finally:
+        forget(sock.fileno())

@@ -88,7 +88,7 @@ class _WindowClient:
         self._undo = ExitStack()
 
     async def run(self) -> None:
-        loop, _, proxies, guard, splices = self._parts
+        _, _, proxies, guard, splices = self._parts
         with suppress(OSError), self._undo:
             self._undo.callback(self._client.close)
             self._client.setblocking(False)
@@ -100,7 +100,7 @@ class _WindowClient:
             else:
                 server = await self._directly(destination)
             if self._has_local_server:
-                await GuardedConnection(guard, destination, self._client, server, self._data).run(loop)
+                await GuardedConnection(guard, destination, self._client, server, self._data).run(splices)
                 return
             guard.note_outside(destination.host)
             async with asyncio.timeout(_TIMEOUT):

@@ -22,6 +22,7 @@ from appswitch.util.limits.bounded_dict import BoundedDict
 #: Beyond this number, the oldest outside host is forgotten, and is then judged by its current address.
 _MAX_OUTSIDE_HOSTS = 1 << 16
 _MAX_SERVERS = 1024
+_RESPONSE_START = b"HTTP/1."
 
 
 class _RefusedRequest(Exception):
@@ -93,25 +94,34 @@ class GuardedConnection:
         self._server = server
         self._data = data
 
-    async def run(self, timers: Timers) -> None:
+    async def run(self, splices: splice.Splices) -> None:
         """Forward both streams until they have ended, or one has failed. Raises OSError."""
         splice.prepare(self._server)
         self._guard.reached_servers[self._to] = None
         with suppress(OSError, _RefusedRequest):  # also as the members of a group
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._forward_requests())
-                group.create_task(self._forward_responses())
-        await self._await_delivery(timers)
+                group.create_task(self._forward_responses(splices))
+        await self._await_delivery(splices.loop)
 
-    async def _forward_responses(self) -> None:
+    async def _forward_responses(self, splices: splice.Splices) -> None:
         is_hiding_page = False
         while data := await connections.receive(self._server):
-            if data.startswith(b"HTTP/1."):
+            if data.startswith(_RESPONSE_START):
                 is_hiding_page = pages.hides_address(data)
             for server in pages.loopback_servers(data) if is_hiding_page else ():
                 self._guard.embedded_servers[server] = None
             await connections.send(self._client, data)
+            if len(data) == connections.RECEIVE_SIZE and not is_hiding_page:
+                await self._forward_download(splices)
         _forward_end(self._server, self._client)
+
+    async def _forward_download(self, splices: splice.Splices) -> None:
+        """Pass the rest of a long response on without copying it, until the next response begins."""
+        while await connections.peek(self._server, len(_RESPONSE_START)) not in (b"", _RESPONSE_START):
+            if not await connections.move(self._server, self._client, splices):
+                return
+            await asyncio.sleep(0)  # if both peers keep up, the other connections would never get their turn
 
     async def _forward_requests(self) -> None:
         try:

@@ -2,6 +2,7 @@
 
 The page at /NAME.html runs NAME.js, whose default export is posted to the server and saved as NAME.json.
 /seen?name=NAME adds a line to the file `seen`, and redirects to the parameter `next` if there is one.
+/download?COUNT has that many numbered lines.
 """
 
 import base64
@@ -44,6 +45,8 @@ class Handler(BaseHTTPRequestHandler):
             self.answer("", {"Location": back, "Set-Cookie": f"session={ME}; Secure; Max-Age=600"}, 302)
         elif name == "assets":
             self.answer('<link href="http://localhost:8000/a.css">', {"Content-Type": "text/html"})
+        elif name == "download":
+            self.answer("".join(f"{number:09}\n" for number in range(int(url.query))))
         elif name == "cookie":
             self.answer(self.headers.get("Cookie", ""))
         else:
