@@ -18,7 +18,10 @@ from appswitch.app.runner.instance import PartInstance
 from appswitch.app.runner.part_process import PartProcess
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.linux.process import program_processes
+from appswitch.linux.process import procfs, program_processes
+
+#: Seconds to wait for a process that has begun to exit. It can hang there, as on a file of a stalled FUSE server.
+_EXIT_TIMEOUT = 2.0
 
 
 class StopRequest(NamedTuple):
@@ -48,6 +51,7 @@ class Stopper:
         self._in_progress: set[PartProcess] = set()
         self._drains: dict[PartProcess, ProgramDrain] = {}
         self._signalled: set[PartProcess] = set()
+        self._exit_deadlines: dict[PartProcess, float] = {}
         self.survivors: list[int] = []
 
     def add(self, instance: PartInstance, timeout: float | None = None, *, is_announced: bool = False) -> None:
@@ -100,8 +104,17 @@ class Stopper:
             if stop.is_announced and child not in self._signalled:
                 self._note(stop, "stopping")
             self._signalled.add(child)
-            if child.tree.stop_step(processes, now, stop.timeout, stop.signal):
+            if child.tree.stop_step(processes, now, stop.timeout, stop.signal) and not self._is_exiting(child, now):
                 self._finish(child)
+
+    def _is_exiting(self, child: PartProcess, now: float) -> bool:
+        """Return whether to wait for the end of a process that a scan no longer finds.
+
+        The kernel takes its namespaces first. Only then does it release its locks, and report its exit code.
+        """
+        if child.exit_code is not None or child.tree.survivors or not procfs.is_exiting(child.pid):
+            return False
+        return now < self._exit_deadlines.setdefault(child, now + _EXIT_TIMEOUT)
 
     def _start(self, children: list[PartProcess]) -> None:
         self._in_progress.update(children)
@@ -132,6 +145,7 @@ class Stopper:
         stop, tree = self.stops.pop(child), child.tree
         self._in_progress.remove(child)
         self._signalled.remove(child)
+        self._exit_deadlines.pop(child, None)
         self.survivors += tree.survivors
         child.close()
         if tree.was_killed or not stop.is_cleanup:
