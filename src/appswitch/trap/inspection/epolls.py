@@ -5,7 +5,7 @@ kcmp(2) then tells whether an epoll contains a given socket. An epoll is identif
 For example, a client adds its new socket 7 to its epoll 3, and then connects to another host.
 
 1. The worker puts a socket of the host at descriptor 7 (`transports.attempt`). The kernel identifies a registration by
-   both the file and the number, so the epoll still watches the old socket. The client would never hear of the new one.
+   both the file and the number, so the epoll still watches the old socket, and reports no event of the new socket.
 2. `move` asks `containing` for the epolls that have the old socket. The client has created an epoll since the last
    scan, so its descriptors are listed in /proc, which finds epoll 3. kcmp(2) confirms that it has the socket.
 3. The epoll's fdinfo file gives the registration's events and user data.
